@@ -25,5 +25,7 @@ pub(super) fn draw(seed: u64, busy_ms: u64) -> Vec<Planned> {
     }
     let operation = Operation::LimitTenant { rate: dice.scaled(100, 100_000) };
     planned.push(Planned { at_ms: dice.between(FROM_MS, busy_ms), operation });
+    // The plan ends before `busy_ms`: from then on the cluster is left alone.
+    planned.retain(|planned| planned.at_ms < busy_ms);
     planned
 }
