@@ -16,6 +16,12 @@ lint:
 test:
     cargo test --workspace
 
+# Build the web page and test it in Chromium
+web:
+    cd actors/web && npm ci && npm run format && npm run build
+    cargo build
+    actors/web/tests/run.sh
+
 # Three nodes, one killed under load
 demo *ARGS:
     cargo run --release -- demo {{ARGS}}

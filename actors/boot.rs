@@ -31,7 +31,7 @@ use crate::env::knobs::Knobs;
 use crate::env::{Env, PeerLink, Random};
 use crate::host::disk::{FolderDisk, FolderError};
 use crate::host::system::{MachineClock, MachineEnd, MachineRandom, MachineThreads, NoPeers};
-use crate::inbound::{Reception, tree_of};
+use crate::inbound::Reception;
 use crate::ingest::Gate;
 use crate::issuers::Issuers;
 use crate::links::Links;
@@ -44,6 +44,7 @@ use crate::listeners::http::nodes::NodesState;
 use crate::listeners::http::pages::{Pages, Purpose};
 use crate::listeners::http::server::{Entrances, Listening};
 use crate::listeners::http::threads::Threads;
+use crate::live::{Live, peers};
 use crate::metadata::placer::leave_leadership;
 use crate::metadata::{self, Greeting, StoredAges, StoredIdentity};
 use crate::metrics::Metrics;
@@ -359,7 +360,8 @@ pub async fn start(
     let ingesters = (0..workers).map(|k| site.tree.seat(&format!("ingester-{k}"), Some("ingest"))).collect();
     let gate = Gate::new(site.memory.requests.clone(), ingesters, site.board.clone());
     let queries = QueryGate::new(&site, workers);
-    let inbound = Arc::new(Reception::new(site.clone(), metadata.clone(), greeting.subscribe(), queries.clone()));
+    let live = Live::new(site.clone());
+    let inbound = Reception::new(site.clone(), metadata.clone(), greeting.subscribe(), queries.clone(), live.clone());
     let closing = watch::Sender::new(false);
     let backups = Backups::new(&site);
     let issuers = Issuers::new(&site.config.cluster.issuers);
@@ -373,7 +375,7 @@ pub async fn start(
         guard: Arc::new(Guard::new(&site, admin_key, issuers.clone())),
         audit: audit.clone(),
     }
-    .entrances(&site);
+    .entrances(&site, live, issuers.clone());
     let arguments = NodeArguments {
         site: site.clone(),
         wal: Some(store.wal),
@@ -381,7 +383,7 @@ pub async fn start(
         greeting,
         metadata,
         transport,
-        inbound,
+        inbound: Arc::new(inbound),
         gate,
         queries: queries.clone(),
         backups,
@@ -407,7 +409,7 @@ struct Serving {
 
 impl Serving {
     /// Everything HTTP serves.
-    fn entrances(self, site: &Site) -> Entrances {
+    fn entrances(self, site: &Site, live: Live, issuers: Issuers) -> Entrances {
         let Self { gate, queries, backups, greeting, guard, audit } = self;
         let (board, said, of_space) = (site.board.clone(), greeting.clone(), site.board.clone());
         let ops = http::ops::OpsState {
@@ -417,10 +419,10 @@ impl Serving {
                 move || http::nodes::urls(&site)
             }),
             peer_tree: Box::new({
-                let links = site.links.clone();
+                let site = site.clone();
                 move |node| {
-                    let links = links.clone();
-                    Box::pin(async move { tree_of(&links, node).await })
+                    let site = site.clone();
+                    Box::pin(async move { peers::tree(&site, node).await.map_err(|error| error.to_string()) })
                 }
             }),
             metrics: Arc::clone(&site.metrics),
@@ -442,6 +444,9 @@ impl Serving {
             .merge(http::admin::router(site.clone()))
             .merge(http::access::router(site.clone()))
             .merge(http::ops::router(Arc::new(ops)))
+            .merge(http::live::router(live))
+            .merge(http::login::router(issuers))
+            .merge(http::web::router())
             .merge(http::backup::router(backups));
         let intake = Intake { gate, metrics: Arc::clone(&site.metrics) };
         let search = http::query::router(queries);

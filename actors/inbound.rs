@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use millpond::id::{Boot, Level, NodeId, ShardId};
-use millpond::limits;
-use millpond::link::{Fault, FaultCode, Method};
+use millpond::link::{Fault, Method};
 use tokio::sync::watch;
 
 use crate::backup::seal;
-use crate::links::{Answer, CallError, Inbound, Links, PeerState};
+use crate::links::{Answer, Inbound, PeerState};
+use crate::live::{Live, peers};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::AppendReply;
 use crate::metadata::govern;
@@ -22,7 +22,6 @@ use crate::shards;
 use crate::shards::copies::source;
 use crate::site::Site;
 use crate::supervision::{Address, ROOT};
-use crate::tree::TreeReport;
 
 /// The node's own half of every link.
 #[derive(Debug)]
@@ -31,6 +30,7 @@ pub struct Reception {
     metadata: Address<MetadataMessage>,
     greeting: watch::Receiver<Arc<Greeting>>,
     query: QueryGate,
+    live: Live,
     placer: Address<PlacerMessage>,
 }
 
@@ -41,9 +41,10 @@ impl Reception {
         metadata: Address<MetadataMessage>,
         greeting: watch::Receiver<Arc<Greeting>>,
         query: QueryGate,
+        live: Live,
     ) -> Self {
         let placer = site.tree.seat("placer", Some(ROOT));
-        Self { site, metadata, greeting, query, placer }
+        Self { site, metadata, greeting, query, live, placer }
     }
 
     /// An entry that another node forwards: the shard's number, then the command.
@@ -87,7 +88,10 @@ impl Inbound for Reception {
             Method::Report => answer.send(Ok(NodeReport::of(&self.site).encode())),
             // Dropped where the placer is not there, the answer says so.
             Method::Plan => drop(self.placer.cast(PlacerMessage::Asked(PlanReply::Peer(answer)))),
-            Method::Tree => answer.send(Ok(shown(&self.site.tree.report()))),
+            Method::Tree => peers::serve_tree(&self.site, answer),
+            Method::Live => self.live.serve(&body, answer),
+            Method::Crash => peers::serve_crash(&self.site, &body, answer),
+            Method::Copies => peers::serve_copies(&self.site, answer),
             Method::Seal => seal::serve(&self.site, from, &body, answer),
         }
     }
@@ -99,6 +103,7 @@ impl Inbound for Reception {
         self.site.board.heard(from_claimed, &announced);
         self.site.board.knows_level(from_claimed, Level(build.protocol.newest));
         self.site.board.hears_usage((from_claimed, hello.boot), &usage);
+        self.site.board.hears_blank(from_claimed, hello.claim.is_none().then_some(hello.store));
         let verdict = greeting.judge(&hello);
         // The metadata actor restarts with what the next hello, a second later, tells it.
         let _ = self.metadata.cast(MetadataMessage::Greeted(hello));
@@ -129,21 +134,4 @@ impl Inbound for Reception {
 
     // What a peer says in its next hello tells everything there is to know.
     fn restarted(&self, _: NodeId, _: Boot) {}
-}
-
-fn shown(tree: &TreeReport) -> Bytes {
-    serde_json::to_vec(tree).expect("reports have string keys only").into()
-}
-
-/// The tree of actors of another node.
-///
-/// # Errors
-/// Why it was not shown, in words.
-pub async fn tree_of(links: &Links, node: NodeId) -> Result<TreeReport, String> {
-    let words = |error: CallError| {
-        let is_older = matches!(&error, CallError::Fault { fault, .. } if fault.code == FaultCode::UnknownMethod);
-        if is_older { "it runs an older build; ask the node itself".to_owned() } else { error.to_string() }
-    };
-    let shown = links.call(node, Method::Tree, Bytes::new(), limits::TREE_DEADLINE).await.map_err(words)?;
-    serde_json::from_slice(&shown).map_err(|error| error.to_string())
 }

@@ -13,6 +13,7 @@ pub mod ingest;
 pub mod issuers;
 pub mod links;
 pub mod listeners;
+pub mod live;
 pub mod log_writer;
 pub mod machine;
 pub mod messages;

@@ -472,6 +472,7 @@ impl ClusterFile {
     pub fn with_paths(mut self, place: impl Fn(String) -> String) -> Self {
         for issuer in &mut self.issuers {
             issuer.keys = issuer.keys.take().map(&place);
+            issuer.client_secret_file = issuer.client_secret_file.take().map(&place);
         }
         self
     }

@@ -3,12 +3,14 @@
 //! Constant assertions relate the bounds to each other. A change of one that breaks another does not compile.
 
 mod http;
+mod live;
 mod queries;
 mod search;
 
 use std::time::Duration;
 
 pub use http::*;
+pub use live::*;
 pub use queries::*;
 pub use search::*;
 

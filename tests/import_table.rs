@@ -43,7 +43,7 @@ const CORE: [Rule; 29] = [
 ];
 
 /// The rooms of `actors/`.
-const ACTORS: [Rule; 32] = [
+const ACTORS: [Rule; 33] = [
     ("allocator", ""),
     ("clock", ""),
     ("moment", ""),
@@ -68,19 +68,20 @@ const ACTORS: [Rule; 32] = [
     ("query", "board env links messages metrics shards site supervision"),
     ("backup", "env links messages moment shards site supervision"),
     ("audit", "env ingest supervision"),
+    ("live", "board links site supervision tree"),
     (
         "listeners",
-        "audit backup board clock ingest issuers links messages metadata metrics moment query secrets site supervision tls tree",
+        "audit backup board clock ingest issuers links live messages metadata metrics moment query secrets site supervision tls tree",
     ),
     ("client", "tls"),
     (
         "node",
         "audit backup host ingest issuers links listeners log_writer metadata query shards site supervision tls transport",
     ),
-    ("inbound", "backup links messages metadata query shards site supervision tree"),
+    ("inbound", "backup links live messages metadata query shards site supervision"),
     (
         "boot",
-        "audit backup board clock env host inbound ingest issuers links listeners metadata metrics node query secrets \
+        "audit backup board clock env host inbound ingest issuers links listeners live metadata metrics node query secrets \
          shards site supervision tls transport",
     ),
     ("lib", ""),
@@ -116,7 +117,7 @@ fn sources(folder: &str) -> Vec<PathBuf> {
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
-            if path.is_dir() && path.file_name().is_some_and(|name| name != "target") {
+            if path.is_dir() && path.file_name().is_some_and(|name| name != "target" && name != "node_modules") {
                 folders.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.push(path);

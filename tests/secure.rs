@@ -49,6 +49,10 @@ fn push(streams: &[(&str, &str, &str)]) -> String {
 
 /// Every route, with what it is asked by and the role that it needs; `-` where everybody may, `*` where everybody who is known may.
 const ROUTES: &str = "
+GET - /
+GET - /web/page.js
+GET - /api/v1/login
+POST - /api/v1/login
 GET - /ready
 GET - /livez
 GET * /metrics
@@ -79,6 +83,8 @@ GET * /api/v1/whoami
 GET operate /api/v1/status
 GET operate /api/v1/tree
 POST operate /api/v1/tree/nobody/crash
+GET operate /api/v1/live
+POST operate /api/v1/nodes/1/crash
 GET operate /api/v1/node
 GET operate /api/v1/nodes
 POST operate /api/v1/nodes

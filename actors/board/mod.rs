@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use millpond::cluster::{Cluster, Member};
 use millpond::consensus::Role;
-use millpond::id::{Level, NodeId, ShardId};
+use millpond::id::{Level, NodeId, ShardId, StoreId};
 use millpond::limits;
 use millpond::placement::MemberState;
 use tokio::sync::watch;
@@ -101,6 +101,8 @@ struct Seen {
     tenants: Tenants,
     /// Where clients reach each peer, as it last said; also of peers that are gone.
     addresses: watch::Sender<BTreeMap<NodeId, String>>,
+    /// The data folder of each peer whose last hello said that it belongs to no cluster.
+    blank: watch::Sender<BTreeMap<NodeId, StoreId>>,
 }
 
 impl Board {
@@ -124,6 +126,7 @@ impl Board {
             levels: watch::Sender::default(),
             tenants: Tenants::default(),
             addresses: watch::Sender::default(),
+            blank: watch::Sender::default(),
         };
         Self { node, seen: Arc::new(seen) }
     }
@@ -131,6 +134,11 @@ impl Board {
     /// How many shards the cluster has.
     pub fn shards(&self) -> u32 {
         u32::try_from(self.seen.seats.len()).expect("made from a u32")
+    }
+
+    /// All shards, then the metadata group.
+    pub fn groups(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.shards()).map(ShardId).chain([ShardId::METADATA])
     }
 
     /// The seat of a shard; `None` where the cluster has no such shard.
@@ -311,6 +319,19 @@ impl Board {
     /// Where clients reach a peer, `host:port`, as it last said in this life of this node.
     pub fn address(&self, peer: NodeId) -> Option<String> {
         self.seen.addresses.borrow().get(&peer).cloned()
+    }
+
+    /// Takes note of the empty data folder that a peer has come with; `None` where its folder belongs to a cluster.
+    pub fn hears_blank(&self, peer: NodeId, store: Option<StoreId>) {
+        self.seen.blank.send_if_modified(|blank| match store {
+            Some(store) => blank.insert(peer, store) != Some(store),
+            None => blank.remove(&peer).is_some(),
+        });
+    }
+
+    /// The empty data folder with which a peer last said hello.
+    pub fn blank(&self, peer: NodeId) -> Option<StoreId> {
+        self.seen.blank.borrow().get(&peer).copied()
     }
 
     /// A peer is not connected any more: what it said no longer counts.

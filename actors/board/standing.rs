@@ -7,7 +7,7 @@ use millpond::shard::Taken;
 use serde::{Deserialize, Serialize};
 
 /// How far a replica's actor is in its life.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
     /// No replica of this shard runs here.

@@ -47,7 +47,7 @@ pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport
 }
 
 /// A move under way and how far it is, in one line.
-pub(crate) fn move_words(MoveReport { id, shard, from, to, why, stage }: &MoveReport) -> String {
+pub(crate) fn move_words(MoveReport { id, shard, from, to, why, stage, .. }: &MoveReport) -> String {
     let place = |what: &str, node: &Option<_>| node.map_or(String::new(), |node| format!(" {what} node {node}"));
     format!("move {id} of {shard}{}{} ({why}): {stage}", place("from", from), place("to", to))
 }
@@ -167,6 +167,7 @@ pub(crate) mod tests {
             link: "connected".to_owned(),
             reason: None,
             clock_ahead_ms: 0,
+            new_store: None,
         }
     }
 

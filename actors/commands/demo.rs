@@ -68,7 +68,7 @@ Examples:
   millpond demo --input app.log.zst --seconds 60
   millpond demo --nodes 4 --lose-node            the node stays lost: the others take over what it held
   millpond demo --secure                         the same with TLS and tokens
-  millpond demo --keep                           leave the cluster running to look around
+  millpond demo --keep                           leave the cluster running, and watch it in a browser
 
 Processes of this binary are started on free ports of 127.0.0.1 with a configuration like cluster-config/three. Half way a
 node that leads a shard is killed with SIGKILL while requests to that shard are unanswered. At the end every acknowledged
@@ -89,7 +89,7 @@ pub(crate) struct Args {
     /// How long to send, at least
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(4..))]
     seconds: u64,
-    /// Leave the cluster running until Ctrl-C
+    /// Leave the cluster running until Ctrl-C; its web page can make actors panic
     #[arg(long)]
     keep: bool,
     /// Nodes speak TLS, with each other and with clients, and ask for a token
@@ -129,6 +129,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     };
     let (good, cluster) = played;
     if args.keep {
+        invite(&cluster, args.secure.then_some(&folder.path));
         tell!("the cluster is left running, {}; Ctrl-C ends it", kept());
         tokio::signal::ctrl_c().await.context("waiting for Ctrl-C")?;
     }
@@ -139,6 +140,16 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
     eprintln!("{}", kept());
     Ok(ExitCode::FAILURE)
+}
+
+/// Says where the web page is, and how to sign in to a cluster that is secured in this folder.
+fn invite(cluster: &LocalCluster, secured: Option<&PathBuf>) {
+    let Some(node) = cluster.nodes.iter().find(|node| node.is_running()) else { return };
+    tell!("watch the trees and search the records at {}/", node.url);
+    if let Some(folder) = secured {
+        tell!("  let the browser trust {}", folder.join("tls/authority.pem").display());
+        tell!("  sign in with the token in {}", node.data.join("admin.key").display());
+    }
 }
 
 impl Folder {
@@ -169,7 +180,15 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     let cluster_settings =
         if args.lose_node { format!("rehome_after = \"{}s\"\n", GRACE.as_secs()) } else { String::new() };
     let (nodes, secure) = (args.nodes, args.secure);
-    let plan = Plan { nodes, shards: SHARDS, cluster_settings, secure, ..Plan::three(executable, folder.to_owned()) };
+    let settings = format!("fault_injection = {}\n", args.keep);
+    let plan = Plan {
+        nodes,
+        shards: SHARDS,
+        settings,
+        cluster_settings,
+        secure,
+        ..Plan::three(executable, folder.to_owned())
+    };
     tell!("starting {} nodes in {}", args.nodes, folder.display());
     let mut cluster = LocalCluster::prepare(&plan)?;
     let mut client = Client::with(ATTEMPT, cluster.credentials()?);

@@ -393,6 +393,8 @@ mod tests {
             to: Some(NodeId(1)),
             why: "drain".to_owned(),
             stage: "copying a snapshot".to_owned(),
+            step: None,
+            copy: None,
         }
     }
 

@@ -264,6 +264,8 @@ mod tests {
             to: Some(NodeId(3)),
             why: "replication".to_owned(),
             stage: "caught up".to_owned(),
+            step: None,
+            copy: None,
         }];
         let cluster = ClusterReport { moves, ..a_cluster(vec![a_member(1, 3)]) };
         let shards = [view(0, Some(1), &[1, 2, 3]), view(1, Some(2), &[1, 2]), view(2, None, &[1, 2, 3])];

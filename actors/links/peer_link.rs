@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{Answer, CallError, Inbound, PeerReport, PeerState};
 use crate::env::{Env, Frame};
-use crate::supervision::{Actor, ActorError, Own};
+use crate::supervision::{Actor, ActorError, EventKind, Own};
 
 /// Ticks between two looks at what this node says about itself.
 const HELLO_TICKS: u64 = 4;
@@ -276,11 +276,17 @@ impl PeerLinkState {
                 let state = peer_state(state);
                 tracing::info!(%peer, ?state, "link changed");
                 myself.detail("link", format_args!("{state:?}"));
+                if state == PeerState::Connected {
+                    myself.note(EventKind::PeerConnected, &format!("node {peer} is connected"));
+                } else if self.arguments.report.borrow().state == PeerState::Connected {
+                    myself.note(EventKind::PeerLost, &format!("node {peer} is no longer connected"));
+                }
                 inbound.changed(peer, state.clone());
                 self.show(Some(state));
             }
             Effect::Restarted(boot) => {
                 tracing::info!(%peer, %boot, "peer restarted");
+                myself.note(EventKind::PeerRestarted, &format!("node {peer} runs as a new process"));
                 inbound.restarted(peer, boot);
             }
             Effect::Reconnect => env.peers.reconnect(peer),

@@ -156,7 +156,10 @@ impl Inbound for Node {
             | Method::Transfer
             | Method::Seal
             | Method::Leave
-            | Method::Tree => drop(answer),
+            | Method::Tree
+            | Method::Live
+            | Method::Crash
+            | Method::Copies => drop(answer),
         }
     }
 

@@ -31,6 +31,7 @@ use crate::links::Method;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_seat};
 use crate::site::Site;
+use crate::site::copies::CopyKind;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 
@@ -491,7 +492,9 @@ impl Worker {
     async fn bring(&self, node: NodeId, lease: u64, offer: &Offer) -> Result<(), String> {
         let site = &self.arguments.site;
         let name = repair::copy_name(&offer.name());
+        let shown = site.transfers.copies().begin(self.arguments.shard, CopyKind::Repair);
         for question in offer.questions(self.arguments.shard, lease) {
+            shown.reached(node, question.offset, offer.bytes());
             sleep(site.transfers.reserve(u64::from(question.length))).await;
             let call = site.links.call(node, Method::Chunk, question.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let piece = call.await.map_err(|error| error.to_string())?;

@@ -1,5 +1,6 @@
 //! What the actors of one node share. All of it is handles: cheap to clone, and made once in `boot`.
 
+pub mod copies;
 pub mod folder;
 pub mod memory;
 pub mod registry;

@@ -16,6 +16,8 @@ use millpond::transfer::{Leases, Pace};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::copies::Copies;
+
 /// What the copies of one node share. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Transfers {
@@ -25,6 +27,7 @@ pub struct Transfers {
 #[derive(Debug)]
 struct Shared {
     began: Instant,
+    copies: Copies,
     leases: Mutex<Leases>,
     pace: Mutex<Pace>,
     serving: Mutex<Pace>,
@@ -42,6 +45,7 @@ impl Transfers {
         let scrubbing = Pace::new(limits::SCRUB_BYTES_PER_SECOND, limits::SCRUB_PIECE_BYTES as u64);
         let shared = Shared {
             began: Instant::now(),
+            copies: Copies::default(),
             leases: Mutex::new(Leases::new(boot.0)),
             pace: Mutex::new(pace),
             serving: Mutex::new(pace),
@@ -63,6 +67,11 @@ impl Transfers {
     pub fn left(&self, shard: ShardId) {
         let now = self.now();
         self.leases().left(now, shard);
+    }
+
+    /// How far the copies are that come to this node.
+    pub fn copies(&self) -> &Copies {
+        &self.shared.copies
     }
 
     /// Time on the clock of leases and pace.

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
+use serde::Serialize;
 use tokio::time::Instant;
 
 /// What happens when a budget is spent.
@@ -79,16 +80,42 @@ pub enum Decision {
 }
 
 /// The exits of one child within its period. Never longer than the intensity plus one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Budget {
     restart: Restart,
     exits: VecDeque<Instant>,
+}
+
+/// A budget as a watcher is told it.
+#[derive(Debug, Hash, Serialize)]
+pub(super) struct BudgetRow {
+    /// Restarts that are allowed within `seconds`.
+    allowed: u32,
+    seconds: u64,
+    /// Restarts within the last `seconds`.
+    spent: usize,
+    /// Past the budget the actor is down for so long. None: its parent stops.
+    down_seconds: Option<u64>,
 }
 
 impl Budget {
     /// A budget of which nothing is spent.
     pub fn new(restart: Restart) -> Self {
         Self { restart, exits: VecDeque::new() }
+    }
+
+    pub(super) fn restart(&self) -> Restart {
+        self.restart
+    }
+
+    pub(super) fn row(&self, now: Instant) -> BudgetRow {
+        let Restart { intensity, period, after_budget, .. } = self.restart;
+        let spent = self.exits.iter().filter(|exit| now.duration_since(**exit) < period).count();
+        let down_seconds = match after_budget {
+            GiveUp::StopParent => None,
+            GiveUp::DownThenRetry(after) => Some(after.as_secs()),
+        };
+        BudgetRow { allowed: intensity, seconds: period.as_secs(), spent, down_seconds }
     }
 
     /// Counts an exit and decides.

@@ -307,6 +307,7 @@ impl Children {
         } else {
             child.budget.on_exit(Instant::now())
         };
+        record.charged(&child.budget);
         let wait = match decision {
             Decision::RestartAfter(Duration::ZERO) => {
                 tracing::info!(actor = %name, %reason, "a new life begins");

@@ -15,6 +15,7 @@
 mod actor;
 mod budget;
 mod children;
+mod history;
 mod record;
 mod root;
 mod seat;
@@ -25,7 +26,8 @@ mod tree;
 pub use actor::{Actor, ActorError};
 pub use budget::{Budget, Decision, GiveUp, Restart};
 pub use children::{ChildSpec, Children, SupervisorActor, SupervisorMessage};
-pub use record::ActorRecord;
+pub use history::{Event, EventKind, History};
+pub use record::{ActorRecord, ActorRow};
 pub use root::{Outcome, Root, spawn_root};
 pub use seat::{Address, Own, Undelivered};
 pub use tree::{CrashRefused, ROOT, TreeHandle, TreeIdentity};

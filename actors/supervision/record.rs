@@ -7,8 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millpond::id::Incarnation;
+use serde::Serialize;
+use tokio::time::Instant;
 
-use super::budget::Restart;
+use super::budget::{Budget, BudgetRow, Restart};
+use super::history::{EventKind, History};
 use crate::clock::Clock;
 use crate::moment;
 use crate::tree::{ActorReport, ActorState};
@@ -40,7 +43,21 @@ pub struct ActorRecord {
     pub(super) name: Arc<str>,
     pub(super) parent: Option<Arc<str>>,
     clock: Arc<dyn Clock>,
+    history: History,
     life: Mutex<Life>,
+}
+
+/// An actor as a watcher is told it. It holds no age and no count of messages, so the row of an idle actor stays the same.
+#[derive(Debug, Hash, Serialize)]
+pub struct ActorRow<'r> {
+    parent: Option<&'r str>,
+    state: ActorState,
+    since_ms: i64,
+    restarts: u64,
+    last_reason: Option<&'r str>,
+    mailbox: u64,
+    budget: Option<BudgetRow>,
+    details: &'r BTreeMap<&'static str, String>,
 }
 
 struct Life {
@@ -48,7 +65,9 @@ struct Life {
     since: i64,
     incarnation: Incarnation,
     last_exit: Option<(String, i64)>,
-    restart: Option<Restart>,
+    budget: Option<Budget>,
+    /// When it failed, until it runs again.
+    fell: Option<i64>,
     counters: Arc<Counters>,
     handled_before: u64,
     details: BTreeMap<&'static str, String>,
@@ -63,19 +82,20 @@ impl fmt::Debug for ActorRecord {
 }
 
 impl ActorRecord {
-    pub(super) fn new(name: Arc<str>, parent: Option<Arc<str>>, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(name: Arc<str>, parent: Option<Arc<str>>, clock: Arc<dyn Clock>, history: History) -> Self {
         let life = Life {
             state: ActorState::Stopped,
             since: clock.now(),
             incarnation: Incarnation(0),
             last_exit: None,
-            restart: None,
+            budget: None,
+            fell: None,
             counters: Arc::default(),
             handled_before: 0,
             details: BTreeMap::new(),
             renewed: None,
         };
-        Self { name, parent, clock, life: Mutex::new(life) }
+        Self { name, parent, clock, history, life: Mutex::new(life) }
     }
 
     /// The actor's name, unique in its node: `log-writer`, `shard-3/replica`.
@@ -111,7 +131,17 @@ impl ActorRecord {
     }
 
     pub(crate) fn supervised(&self, restart: Restart) {
-        held(&self.life).restart = Some(restart);
+        held(&self.life).budget = Some(Budget::new(restart));
+    }
+
+    /// Shows what is left of its budget.
+    pub(super) fn charged(&self, budget: &Budget) {
+        held(&self.life).budget = Some(budget.clone());
+    }
+
+    /// Adds an event of this actor to the history of the node.
+    pub(super) fn note(&self, kind: EventKind, text: &str) {
+        self.history.note(self.clock.now(), &self.name, kind, text);
     }
 
     pub(crate) fn begin(&self) -> (Incarnation, Arc<Counters>) {
@@ -140,6 +170,9 @@ impl ActorRecord {
         let mut life = held(&self.life);
         if life.incarnation == incarnation {
             life.enter(ActorState::Running, now);
+            if let Some(fell) = life.fell.take() {
+                self.note(EventKind::Back, &format!("after {} ms", now.saturating_sub(fell).max(0) / 1_000_000));
+            }
         }
     }
 
@@ -158,6 +191,32 @@ impl ActorRecord {
         let mut life = held(&self.life);
         life.last_exit = Some((reason.to_owned(), now));
         life.enter(state, now);
+        let kind = match state {
+            ActorState::BackingOff if life.renewed == Some(life.incarnation) => Some(EventKind::Renewed),
+            ActorState::BackingOff => Some(EventKind::Failed),
+            ActorState::Down => Some(EventKind::Down),
+            ActorState::Starting | ActorState::Running | ActorState::Stopped => None,
+        };
+        life.fell = kind.filter(|kind| *kind != EventKind::Renewed).map(|_| now);
+        if let Some(kind) = kind {
+            self.note(kind, reason);
+        }
+    }
+
+    /// Shows its row, unless it has never lived.
+    pub(super) fn row(&self, now: Instant, show: impl FnOnce(&ActorRow<'_>)) {
+        let life = held(&self.life);
+        let Some(restarts) = life.incarnation.0.checked_sub(1) else { return };
+        show(&ActorRow {
+            parent: self.parent.as_deref(),
+            state: life.state,
+            since_ms: life.since / 1_000_000,
+            restarts,
+            last_reason: life.last_exit.as_ref().map(|(reason, _)| reason.as_str()),
+            mailbox: life.mailbox(),
+            budget: life.budget.as_ref().map(|budget| budget.row(now)),
+            details: &life.details,
+        });
     }
 
     pub(super) fn report(&self, now: i64) -> ActorReport {
@@ -172,9 +231,9 @@ impl ActorRecord {
             restarts: life.incarnation.0.saturating_sub(1),
             last_reason: life.last_exit.as_ref().map(|(reason, _)| reason.clone()),
             last_exit: life.last_exit.as_ref().map(|(_, at)| moment::format(*at)),
-            mailbox: if life.state == ActorState::Stopped { 0 } else { life.counters.depth() },
+            mailbox: life.mailbox(),
             handled: life.handled_before + life.counters.handled.load(Ordering::Relaxed),
-            restart: life.restart.map(|restart| restart.to_string()),
+            restart: life.budget.as_ref().map(|budget| budget.restart().to_string()),
             details: life.details.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
             children: Vec::new(),
         }
@@ -182,6 +241,10 @@ impl ActorRecord {
 }
 
 impl Life {
+    fn mailbox(&self) -> u64 {
+        if self.state == ActorState::Stopped { 0 } else { self.counters.depth() }
+    }
+
     fn enter(&mut self, state: ActorState, now: i64) {
         self.state = state;
         self.since = now;

@@ -14,6 +14,7 @@ use ractor::{ActorCell, ActorRef};
 use tokio::task::JoinHandle;
 
 use super::children::Notice;
+use super::history::EventKind;
 use super::record::{ActorRecord, Counters};
 
 /// What travels through a mailbox: the actor's own messages, and those of the shell around it.
@@ -279,6 +280,11 @@ impl<M: Send + 'static> Own<M> {
     /// Shows a fact about the actor in the tree: its role, its term, how far it applied.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         self.seat.record.detail(name, value);
+    }
+
+    /// Adds an event to the history of the node.
+    pub fn note(&self, kind: EventKind, text: &str) {
+        self.seat.record.note(kind, text);
     }
 
     pub(super) fn notifier(&self) -> impl Fn(Notice) + Send + Sync + 'static {

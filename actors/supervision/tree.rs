@@ -10,8 +10,11 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use millpond::id::{Boot, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use super::record::{ActorRecord, held, seconds_between};
+use super::history::History;
+use super::record::{ActorRecord, ActorRow, held, seconds_between};
 use super::seat::{Address, Seat};
 use crate::clock::Clock;
 use crate::moment;
@@ -45,6 +48,7 @@ struct Tree {
     clock: Arc<dyn Clock>,
     crash_allowed: bool,
     started: i64,
+    history: History,
     entries: Mutex<Entries>,
 }
 
@@ -69,7 +73,7 @@ impl fmt::Debug for TreeHandle {
 }
 
 /// Why an actor was not made to panic.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CrashRefused {
     /// The node was started without fault injection.
     #[error("fault injection is off: start the node with `--fault-injection` or set `fault_injection = true`")]
@@ -100,7 +104,14 @@ impl TreeHandle {
     /// An empty tree. `crash_allowed` is whether actors may be made to panic on purpose.
     pub fn new(identity: TreeIdentity, clock: Arc<dyn Clock>, crash_allowed: bool) -> Self {
         let started = clock.now();
-        Self(Arc::new(Tree { identity, clock, crash_allowed, started, entries: Mutex::default() }))
+        Self(Arc::new(Tree {
+            identity,
+            clock,
+            crash_allowed,
+            started,
+            history: History::default(),
+            entries: Mutex::default(),
+        }))
     }
 
     /// The place of an actor, made when first asked for: later calls with the same name give the same place, so that
@@ -134,7 +145,7 @@ impl TreeHandle {
     }
 
     fn record(&self, name: &str, parent: Option<&str>) -> ActorRecord {
-        ActorRecord::new(name.into(), parent.map(Into::into), Arc::clone(&self.0.clock))
+        ActorRecord::new(name.into(), parent.map(Into::into), Arc::clone(&self.0.clock), self.0.history.clone())
     }
 
     /// Forgets an actor and everything below it, once it has ended for good.
@@ -179,6 +190,18 @@ impl TreeHandle {
         let mut ordered: Vec<&Entry> = entries.by_name.values().collect();
         ordered.sort_by_key(|entry| entry.order);
         ordered.into_iter().map(|entry| Arc::clone(&entry.record)).collect()
+    }
+
+    /// What happened to the actors lately.
+    pub fn history(&self) -> &History {
+        &self.0.history
+    }
+
+    /// Shows name and row of each actor that has lived. `show` must not use the tree.
+    pub fn rows(&self, now: Instant, mut show: impl FnMut(&str, &ActorRow<'_>)) {
+        for (name, entry) in &held(&self.0.entries).by_name {
+            entry.record.row(now, |row| show(name, row));
+        }
     }
 
     /// The tree as it is now.

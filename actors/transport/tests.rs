@@ -67,7 +67,10 @@ impl Inbound for Speaking {
             | Method::Transfer
             | Method::Seal
             | Method::Leave
-            | Method::Tree => {
+            | Method::Tree
+            | Method::Live
+            | Method::Crash
+            | Method::Copies => {
                 answer.send(Err(Fault::application(body)));
             }
         }

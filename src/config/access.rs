@@ -35,6 +35,10 @@ fn usual_signatures() -> BTreeSet<Signature> {
     [Signature::RS256, Signature::ES256].into()
 }
 
+fn usual_scopes() -> Vec<String> {
+    vec!["profile".to_owned(), "email".to_owned()]
+}
+
 /// Somebody whose signed tokens (JWT) are accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,6 +52,14 @@ pub struct Issuer {
     pub algorithms: BTreeSet<Signature>,
     /// A file with its keys (JWKS). Without one its URL says where they are.
     pub keys: Option<String>,
+    /// Whether people sign in to the web page there. `audience` is then the client id.
+    #[serde(default)]
+    pub sign_in: bool,
+    /// What a sign-in asks for, beside `openid`.
+    #[serde(default = "usual_scopes")]
+    pub scopes: Vec<String>,
+    /// A file with the client secret, where the issuer wants one.
+    pub client_secret_file: Option<String>,
     /// What its tokens allow. The first that fits counts.
     pub grants: Vec<ClaimGrant>,
 }
@@ -154,7 +166,10 @@ impl Issuer {
 pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateGrant]) -> Result<(), ConfigError> {
     let wrong = |why: String| ConfigError::Access { file: file.to_owned(), why };
     within(file, "issuers", issuers.len() as u64, 0, limits::ISSUERS_MAX as u64)?;
-    for Issuer { issuer, keys, algorithms, .. } in issuers {
+    for Issuer { issuer, keys, algorithms, sign_in, .. } in issuers {
+        if *sign_in && keys.is_some() {
+            return Err(wrong(format!("`sign_in` needs what `{issuer}` says at its URL: leave out `keys`")));
+        }
         let local = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
         if keys.is_none() && !issuer.starts_with("https://") && !local.iter().any(|local| issuer.starts_with(local)) {
             return Err(wrong(format!(

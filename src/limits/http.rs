@@ -85,3 +85,13 @@ pub const ISSUER_READ_AGAIN: Duration = Duration::from_secs(10);
 pub const ISSUER_DEADLINE: Duration = Duration::from_secs(10);
 /// The longest answer of an issuer.
 pub const ISSUER_ANSWER_BYTES_MAX: usize = MIB;
+/// Sign-ins for which a node asks an issuer at a time. Everybody may begin one.
+pub const SIGN_INS_MAX: usize = 8;
+/// The body of a sign-in. Codes and refresh tokens of some issuers have several KiB.
+pub const SIGN_IN_BYTES_MAX: usize = 32 * KIB;
+/// How often an open WebSocket is checked for a token that has expired or was revoked.
+pub const PASS_CHECK_EVERY: Duration = Duration::from_millis(500);
+/// A message from the reader of a WebSocket, who has nothing to say.
+pub const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * KIB;
+/// An answer is compressed from this size on. A smaller one fits one packet as it is.
+pub const COMPRESSED_FROM_BYTES: u16 = 1_024;

@@ -120,6 +120,12 @@ wire! {
         Leave = 11,
         /// Show the tree of actors there.
         Tree = 12,
+        /// Say what has changed there, for somebody who watches.
+        Live = 13,
+        /// Make an actor there panic.
+        Crash = 14,
+        /// Say how far the copies are that come to the node there.
+        Copies = 15,
     }
 }
 

@@ -99,7 +99,10 @@ impl World {
                         | Method::Plan
                         | Method::Transfer
                         | Method::Leave
-                        | Method::Tree => Err(Fault::application(body)),
+                        | Method::Tree
+                        | Method::Live
+                        | Method::Crash
+                        | Method::Copies => Err(Fault::application(body)),
                     };
                     later.extend([Event::Answer { life, call, outcome }, Event::Flush]);
                 }

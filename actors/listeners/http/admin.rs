@@ -26,9 +26,11 @@ use tokio::time::timeout;
 use super::intake::Refused;
 use super::json::json;
 use super::nodes::UpgradeReport;
+use super::ops::crash_status;
 use super::query::refusal;
 use super::shards::parse_shard;
 use crate::audit::Did;
+use crate::live::peers::{self, AskError};
 use crate::messages::append::Governed;
 use crate::metadata::govern::{GovernError, govern};
 use crate::metadata::leadership::hand_over;
@@ -40,6 +42,7 @@ pub fn router(site: Site) -> Router {
     Router::new()
         .route("/api/v1/nodes", post(add))
         .route("/api/v1/nodes/{node}/{action}", post(change))
+        .route("/api/v1/nodes/{node}/crash", post(crash))
         .route("/api/v1/shards/{shard}/move", post(begin_move))
         .route("/api/v1/shards/{shard}/transfer-leader", post(transfer))
         .route("/api/v1/replication", post(replication))
@@ -87,6 +90,12 @@ struct Replication {
     copies: u32,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Crash {
+    actor: String,
+}
+
 impl Add {
     fn command(self) -> Result<Command, Refused> {
         let store = store(&self.store)?;
@@ -109,7 +118,7 @@ async fn add(State(site): State<Site>, request: Request) -> Response {
 /// Drain, undrain, remove, replace.
 async fn change(State(site): State<Site>, Path((node, action)): Path<(String, String)>, request: Request) -> Response {
     respond(async {
-        let node = node.parse().map(NodeId).map_err(|_| bad(format!("`{node}` is no number of a node")))?;
+        let node = parse_node(&node)?;
         let command = match action.as_str() {
             "replace" => Command::ReplaceStore { node, store: store(&body::<Replace>(request).await?.store)? },
             "drain" => nothing(request, Command::DrainNode { node }).await?,
@@ -123,6 +132,32 @@ async fn change(State(site): State<Site>, Path((node, action)): Path<(String, St
         carry(&site, command, &[node]).await
     })
     .await
+}
+
+/// Makes an actor of any node panic.
+async fn crash(State(site): State<Site>, Path(node): Path<String>, request: Request) -> Response {
+    respond(async {
+        let (node, Crash { actor }) = (parse_node(&node)?, body(request).await?);
+        if node != site.env.node && !site.links.knows(node) {
+            return Err(Refused::new(StatusCode::NOT_FOUND, format!("there is no node {node}")));
+        }
+        let told = peers::crash(&site, node, &actor).await.map_err(|error| {
+            if matches!(&error, AskError::Call(call) if !call.is_certainly_unsent()) {
+                let why = format!("{error}: {actor} may have panicked and taken the answer along");
+                return Refused::new(StatusCode::GATEWAY_TIMEOUT, why);
+            }
+            Refused::new(of_class(error.class()), error)
+        })?;
+        told.map_err(|refused| Refused::new(crash_status(&refused), refused))?;
+        let mut response = json(StatusCode::ACCEPTED, &serde_json::json!({ "asked": true }));
+        response.extensions_mut().insert(Did(format!("make {actor} of node {node} panic").into()));
+        Ok(response)
+    })
+    .await
+}
+
+fn parse_node(text: &str) -> Result<NodeId, Refused> {
+    text.parse().map(NodeId).map_err(|_| bad(format!("`{text}` is no number of a node")))
 }
 
 /// Begins a move on the map that this node knows. Where that was outdated, which it hears a moment later, the move is begun
@@ -285,15 +320,20 @@ async fn nothing(request: Request, command: Command) -> Result<Command, Refused>
 
 /// Reads a body; an empty one is an empty object.
 pub(super) async fn body<T: DeserializeOwned>(request: Request) -> Result<T, Refused> {
+    body_within(request, limits::ADMIN_BODY_BYTES_MAX).await
+}
+
+/// The same for a body of at most so many bytes.
+pub(super) async fn body_within<T: DeserializeOwned>(request: Request, most: usize) -> Result<T, Refused> {
     let (head, body) = request.into_parts();
     check_kind(&head.headers)?;
-    let read = Limited::new(body, limits::ADMIN_BODY_BYTES_MAX).collect();
+    let read = Limited::new(body, most).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
         return Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"));
     };
     let bytes = read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let why = format!("such a body has at most {} bytes", limits::ADMIN_BODY_BYTES_MAX);
+            let why = format!("such a body has at most {most} bytes");
             Refused::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
             bad("the body broke off")

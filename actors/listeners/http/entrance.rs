@@ -5,24 +5,28 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use millpond::limits;
 use tower::ServiceExt;
+use tower_http::compression::predicate::SizeAbove;
+use tower_http::compression::{Compression, CompressionLevel};
 
 use super::drain::drain;
-use super::guard::{Guard, Whence};
-use super::head;
+use super::guard::{Guard, Pass, Whence, challenge};
 use super::intake::{Endpoint, Intake, Refused};
 use super::names::Names;
 use super::pages::Pages;
 use super::query::refusal;
+use super::{head, websocket};
 use crate::audit::{Asked, Audit};
 use crate::metrics::Metrics;
 
 /// What is said to whoever asks for a path that is not served.
 const OFFERED: &str = "nothing is served at this path: records go to /loki/api/v1/push or /api/v1/records, questions to \
-/loki/api/v1/query_range; /ready, /metrics and /api/v1/status tell of this node";
+/loki/api/v1/query_range; /ready, /metrics and /api/v1/status tell of this node; the web page is at /";
 
 /// What a listener serves. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -69,6 +73,7 @@ impl Entrance {
             drain(body);
             return refusal(refused);
         }
+        websocket::unpack_headers(&mut head.headers);
         let identity = match self.guard.admit(&head, whence).await {
             Ok(identity) => identity,
             Err(error) => {
@@ -76,7 +81,9 @@ impl Entrance {
                 let asked = Asked::of(&head, whence.address, error.who().unwrap_or_default());
                 let refused = Refused::from(error);
                 self.audit.refused(asked, refused.status.as_u16(), &refused.why);
-                return refusal(refused);
+                let mut response = refusal(refused);
+                challenge(&head.headers, response.headers_mut());
+                return response;
             }
         };
         let endpoint = Endpoint::at(head.uri.path());
@@ -87,11 +94,19 @@ impl Entrance {
         }
         let asked = self.guard.changes(&head).then(|| Asked::of(&head, whence.address, &identity.name));
         head.extensions.insert(identity);
-        let Ok(response) = self.routes.clone().oneshot(Request::from_parts(head, body)).await;
+        head.extensions.insert(Pass::of(&self.guard, &head.headers, whence));
+        let response = self.route(Request::from_parts(head, body)).await;
         if let Some(asked) = asked {
             self.audit.answered(asked, &response);
         }
         response
+    }
+
+    /// The answer of the route, compressed for clients that ask for it.
+    async fn route(&self, request: Request) -> Response {
+        let routes = Compression::new(self.routes.clone()).quality(CompressionLevel::Fastest);
+        let Ok(response) = routes.compress_when(SizeAbove::new(limits::COMPRESSED_FROM_BYTES)).oneshot(request).await;
+        response.map(Body::new)
     }
 
     fn judge(&self, head: &axum::http::request::Parts) -> Result<(), Refused> {

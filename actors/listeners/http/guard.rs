@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method, StatusCode, header, request};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use millpond::access::{AccessError, Identity, Role, TokenHash};
 use millpond::config::CertificateGrant;
 use millpond::limits;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::intake::Refused;
 use super::routes::{Need, need};
@@ -127,10 +127,14 @@ impl Guard {
     }
 
     fn identify(&self, headers: &HeaderMap, whence: &Whence) -> Result<Identity, AccessError> {
-        let Some(token) = shown(headers) else { return self.certified(whence).ok_or(AccessError::Nobody) };
-        let hash = secrets::hash(&token);
-        if self.issuers.are_asked(&token) {
-            return self.issuers.identify(&token, hash, self.clock.now());
+        self.holder(shown(headers).as_deref(), whence)
+    }
+
+    fn holder(&self, token: Option<&str>, whence: &Whence) -> Result<Identity, AccessError> {
+        let Some(token) = token else { return self.certified(whence).ok_or(AccessError::Nobody) };
+        let hash = secrets::hash(token);
+        if self.issuers.are_asked(token) {
+            return self.issuers.identify(token, hash, self.clock.now());
         }
         if self.admin_key == Some(hash) && whence.address.is_some_and(|address| address.to_canonical().is_loopback()) {
             return Ok(Identity::of_role("the admin key", Role::Admin));
@@ -146,6 +150,46 @@ impl Guard {
         let of = |role: Role| (role, role_name(&self.cluster, role.as_str()));
         let (role, name) = Role::ALL.into_iter().map(of).find(|(_, name)| whence.names.contains(name))?;
         Some(Identity::of_role(&name, role))
+    }
+}
+
+/// What a request showed, for routes that outlast the moment at which it was judged.
+#[derive(Clone)]
+pub(super) struct Pass {
+    guard: Arc<Guard>,
+    token: Option<String>,
+    whence: Whence,
+}
+
+impl Pass {
+    pub(super) fn of(guard: &Arc<Guard>, headers: &HeaderMap, whence: &Whence) -> Self {
+        Self { guard: Arc::clone(guard), token: shown(headers), whence: whence.clone() }
+    }
+
+    /// Whether this connection is let in only with a token. It tells nothing of any token.
+    pub(super) fn needs_token(&self) -> bool {
+        self.guard.asks && self.guard.certified(&self.whence).is_none()
+    }
+
+    /// Waits until the token has expired or was revoked.
+    pub(super) async fn ends(self) -> AccessError {
+        if !self.guard.asks {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(limits::PASS_CHECK_EVERY).await;
+            if let Err(error) = self.guard.holder(self.token.as_deref(), &self.whence) {
+                return error;
+            }
+        }
+    }
+}
+
+/// Asks who failed with a Bearer token for another one. Asked for a password, a browser would cover the page with a dialog of its own.
+pub(super) fn challenge(asked: &HeaderMap, answer: &mut HeaderMap) {
+    let is_bearer = asked.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
+    if let Some(challenge) = answer.get_mut(header::WWW_AUTHENTICATE).filter(|_| is_bearer) {
+        *challenge = HeaderValue::from_static("Bearer realm=\"millpond\"");
     }
 }
 

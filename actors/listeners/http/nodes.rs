@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
+use futures_util::future::join_all;
 use millpond::cluster::{Cluster, Member, Upgrade};
 use millpond::config::TlsMode;
 use millpond::id::{Boot, Level, NodeId, ReplicaId, ShardId};
@@ -25,9 +26,12 @@ use super::json::json;
 use super::query::refusal;
 use crate::board::Standing;
 use crate::links::{PeerReport, PeerState};
+use crate::live::peers;
 use crate::metadata::placer;
+use crate::metadata::placer::plan::Stage;
 use crate::metadata::{self, Greeting};
 use crate::site::Site;
+use crate::site::copies::{CopyKind, CopyReport};
 
 /// This node, as `GET /api/v1/node` answers it. Stores and clusters are 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +150,9 @@ pub struct MemberReport {
     /// Milliseconds by which its clock is ahead of those of the other nodes, less than 0 where it is behind.
     #[serde(default)]
     pub clock_ahead_ms: i64,
+    /// The empty data folder that it has come back with. It waits until that is put in the place of `store`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_store: Option<String>,
 }
 
 impl MemberReport {
@@ -182,6 +189,12 @@ pub struct MoveReport {
     pub why: String,
     /// How far it is, in words, as the node knows that leads the metadata group.
     pub stage: String,
+    /// The same for programs; none where that node does not say.
+    #[serde(default)]
+    pub step: Option<Stage>,
+    /// Bytes and rate, while a snapshot is copied.
+    #[serde(default)]
+    pub copy: Option<CopyReport>,
 }
 
 /// A move that should begin.
@@ -286,16 +299,22 @@ async fn rebalance(State(NodesState { site, .. }): State<NodesState>) -> Respons
 }
 
 async fn nodes(State(NodesState { site, .. }): State<NodesState>) -> Response {
+    json(StatusCode::OK, &cluster_report(&site).await)
+}
+
+/// The cluster as this node sees it.
+pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
     let cluster = site.board.cluster().borrow().clone();
     let links: BTreeMap<NodeId, PeerReport> = site.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
-    let leaders: Vec<NodeId> = site.board.standings().iter().filter_map(|standing| standing.leader).collect();
+    let leaders: Vec<NodeId> = (0..site.board.shards()).filter_map(|shard| site.board.leader(ShardId(shard))).collect();
     let ahead = site.board.clocks_ahead(site.env.clock.now());
     let report = |(&id, member): (&NodeId, &Member)| {
         let (link, reason) =
             if id == site.env.node { ("self", None) } else { links.get(&id).map_or(("none", None), link) };
         MemberReport {
             name: site.config.cluster.node(id).map(|member| member.name.to_string()),
-            url: url(&site, id),
+            url: url(site, id),
+            new_store: site.board.blank(id).filter(|store| *store != member.store).map(|store| store.to_string()),
             link: link.to_owned(),
             reason,
             clock_ahead_ms: ahead.get(&id).copied().unwrap_or_default() / 1_000_000,
@@ -303,34 +322,45 @@ async fn nodes(State(NodesState { site, .. }): State<NodesState>) -> Response {
             ..member_report(&cluster, id, member)
         }
     };
-    let plan = placer::plan(&site).await.unwrap_or_default();
-    let stage = |under_way: &Move| {
-        let stage = plan.stages.get(&under_way.id);
-        stage.map_or_else(
-            || "not known: the node that leads the metadata group does not say".to_owned(),
-            ToString::to_string,
-        )
-    };
-    let moves = cluster.moves().values().map(|under_way| MoveReport {
-        id: under_way.id.0,
-        shard: under_way.shard.to_string(),
-        from: under_way.remove.map(|seat| seat.node),
-        to: under_way.add.map(|seat| seat.node),
-        why: under_way.why.to_string(),
-        stage: stage(under_way),
-    });
     // A node that is outside has not heard the level of the cluster.
     let upgrade = cluster.identity().map(|_| UpgradeReport::of(&cluster.upgrade(&site.board.levels())));
-    let report = ClusterReport {
+    ClusterReport {
         seen_from: site.env.node,
         cluster: cluster.identity().map(|cluster| cluster.to_string()),
         epoch: cluster.shards().epoch.0,
         copies: cluster.copies(),
         nodes: cluster.members().iter().map(report).collect(),
-        moves: moves.collect(),
+        moves: move_reports(site, &cluster).await,
         upgrade: upgrade.unwrap_or_default(),
+    }
+}
+
+/// The moves under way. The leader of the metadata group knows their stages, and the node that a replica comes to knows the bytes.
+async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
+    if cluster.moves().is_empty() {
+        return Vec::new();
+    }
+    let plan = &placer::plan(site).await.unwrap_or_default();
+    let report = |under_way: Move| async move {
+        let (shard, step) = (under_way.shard.to_string(), plan.stages.get(&under_way.id).cloned());
+        let to = under_way.add.map(|seat| seat.node);
+        let copies = match to.filter(|_| step == Some(Stage::Copying)) {
+            Some(to) => peers::copies(site, to).await,
+            None => Vec::new(),
+        };
+        let unknown = || "not known: the node that leads the metadata group does not say".to_owned();
+        MoveReport {
+            id: under_way.id.0,
+            from: under_way.remove.map(|seat| seat.node),
+            to,
+            why: under_way.why.to_string(),
+            stage: step.as_ref().map_or_else(unknown, ToString::to_string),
+            step,
+            copy: copies.into_iter().find(|copy| copy.shard == shard && copy.kind == CopyKind::Snapshot),
+            shard,
+        }
     };
-    json(StatusCode::OK, &report)
+    join_all(cluster.moves().values().copied().map(report)).await
 }
 
 /// What the cluster itself says of a node.
@@ -358,6 +388,7 @@ fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberRepo
         link: "none".to_owned(),
         reason: None,
         clock_ahead_ms: 0,
+        new_store: None,
     }
 }
 

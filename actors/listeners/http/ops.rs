@@ -156,14 +156,16 @@ async fn crash(State(state): State<Arc<OpsState>>, Path(path): Path<String>) -> 
     };
     match state.tree.crash(actor) {
         Ok(()) => (StatusCode::ACCEPTED, format!("{actor} was told to panic\n")).into_response(),
-        Err(refused) => {
-            let status = match refused {
-                CrashRefused::NotAllowed => StatusCode::FORBIDDEN,
-                CrashRefused::Unknown { .. } => StatusCode::NOT_FOUND,
-                CrashRefused::NotRunning { .. } => StatusCode::CONFLICT,
-            };
-            refusal(status, refused)
-        }
+        Err(refused) => refusal(crash_status(&refused), refused),
+    }
+}
+
+/// How a refused crash is answered.
+pub(super) fn crash_status(refused: &CrashRefused) -> StatusCode {
+    match refused {
+        CrashRefused::NotAllowed => StatusCode::FORBIDDEN,
+        CrashRefused::Unknown { .. } => StatusCode::NOT_FOUND,
+        CrashRefused::NotRunning { .. } => StatusCode::CONFLICT,
     }
 }
 

@@ -22,7 +22,12 @@ const OPERATE: Need = Need::Role(Role::Operate);
 const ADMIN: Need = Need::Role(Role::Admin);
 
 /// Paths as the router has them, and what each needs. A name in braces stands for one part of a path, with a star for all that is left.
-const ROUTES: [(&str, Need); 44] = [
+const ROUTES: [(&str, Need); 51] = [
+    ("/", Need::Nothing),
+    ("/web/page.js", Need::Nothing),
+    ("/web/page.css", Need::Nothing),
+    ("/web/page.svg", Need::Nothing),
+    ("/api/v1/login", Need::Nothing),
     ("/ready", Need::Nothing),
     ("/livez", Need::Nothing),
     ("/metrics", Need::Metrics),
@@ -53,6 +58,8 @@ const ROUTES: [(&str, Need); 44] = [
     ("/api/v1/status", OPERATE),
     ("/api/v1/tree", OPERATE),
     ("/api/v1/tree/{*actor}", OPERATE),
+    ("/api/v1/live", OPERATE),
+    ("/api/v1/nodes/{node}/crash", OPERATE),
     ("/api/v1/node", OPERATE),
     ("/api/v1/nodes", OPERATE),
     ("/api/v1/nodes/{node}/{action}", OPERATE),

@@ -19,6 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::links::{CallError, FaultCode, Method};
 use crate::site::Site;
+use crate::site::copies::{CopyKind, CopyProgress};
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 
@@ -126,6 +127,7 @@ struct Request {
 struct Running {
     request: Request,
     fetch: Fetch,
+    shown: CopyProgress,
     /// Whether there is room for it; before, it only waits.
     place: Option<OwnedSemaphorePermit>,
 }
@@ -202,7 +204,8 @@ impl FetcherState {
     fn start(&mut self, request: Request) {
         self.number += 1;
         let fetch = Fetch::new(self.arguments.shard, request.at_least, request.sources.clone());
-        self.running = Some(Running { request, fetch, place: None });
+        let shown = self.arguments.site.transfers.copies().begin(self.arguments.shard, CopyKind::Snapshot);
+        self.running = Some(Running { request, fetch, shown, place: None });
         self.myself.detail("copy", "waits for room");
         let (places, myself) = (self.arguments.site.transfers.places(), self.myself.clone());
         tokio::spawn(async move {
@@ -227,6 +230,7 @@ impl FetcherState {
         let progress = running.fetch.progress();
         if let Some(source) = progress.source {
             let ((files, all), (bytes, total)) = (progress.files, progress.bytes);
+            running.shown.reached(source, bytes, total);
             self.myself.detail("copy", format_args!("{files} of {all} files, {bytes} of {total} bytes, node {source}"));
         }
         for effect in effects {

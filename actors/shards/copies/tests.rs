@@ -75,7 +75,10 @@ impl Inbound for Desk {
             | Method::Transfer
             | Method::Seal
             | Method::Leave
-            | Method::Tree => drop(answer),
+            | Method::Tree
+            | Method::Live
+            | Method::Crash
+            | Method::Copies => drop(answer),
         }
     }
 

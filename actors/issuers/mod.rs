@@ -3,6 +3,8 @@
 //! Parent: `node`. It reads keys from files and from the issuers' URLs, every few minutes and when a token comes whose key is not
 //! known. Whoever judges a request reads what it has. While an issuer is away its last keys count. A restart reads them anew.
 
+mod sign_in;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,10 +16,13 @@ use jsonwebtoken::{Algorithm, DecodingKey, Validation, decode, decode_header};
 use millpond::access::{AccessError, Identity, TokenHash};
 use millpond::config::{Issuer, Signature};
 use millpond::limits;
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
+use self::sign_in::Endpoints;
+pub use self::sign_in::{Grant, Provider, SignInError, Tokens};
 use crate::supervision::{Actor, ActorError, Own};
 
 /// What a token says.
@@ -30,6 +35,8 @@ type Judged = (usize, Arc<Claims>);
 struct Known {
     issuer: Issuer,
     keys: watch::Sender<JwkSet>,
+    /// Where people sign in, and the client that has reached the issuer.
+    endpoints: watch::Sender<Option<(Endpoints, reqwest::Client)>>,
 }
 
 /// Those whose tokens are accepted. Cheap to clone.
@@ -40,6 +47,8 @@ pub struct Issuers {
     missing: Arc<watch::Sender<u64>>,
     /// Tokens that were judged, with what they say: to judge one takes as long as ten requests.
     judged: Arc<Mutex<BTreeMap<TokenHash, Judged>>>,
+    /// Places for sign-ins that wait for an issuer.
+    sign_ins: Arc<Semaphore>,
 }
 
 fn algorithm(signature: Signature) -> Algorithm {
@@ -90,9 +99,13 @@ impl Known {
 impl Issuers {
     /// Those of a cluster file. Nothing is known of their keys yet.
     pub fn new(issuers: &[Issuer]) -> Self {
-        let known =
-            |issuer: &Issuer| Known { issuer: issuer.clone(), keys: watch::Sender::new(JwkSet { keys: Vec::new() }) };
-        Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), judged: Arc::default() }
+        let known = |issuer: &Issuer| Known {
+            issuer: issuer.clone(),
+            keys: watch::Sender::new(JwkSet { keys: Vec::new() }),
+            endpoints: watch::Sender::default(),
+        };
+        let sign_ins = Arc::new(Semaphore::new(limits::SIGN_INS_MAX));
+        Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), judged: Arc::default(), sign_ins }
     }
 
     /// Whether there is any.
@@ -227,7 +240,7 @@ async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
     let issuer = &issuers.known[at].issuer;
     let keys = match &issuer.keys {
         Some(file) => fs::read(file).map_err(|error| format!("{file}: {error}")),
-        None => fetch(issuer, client).await,
+        None => fetch(&issuers.known[at], client).await,
     };
     match keys.and_then(|keys| serde_json::from_slice::<JwkSet>(&keys).map_err(|error| error.to_string())) {
         Ok(keys) => issuers.learn(at, keys),
@@ -236,22 +249,27 @@ async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
 }
 
 /// The keys of an issuer, as its URL says where they are.
-async fn fetch(issuer: &Issuer, client: &reqwest::Client) -> Result<Vec<u8>, String> {
+async fn fetch(Known { issuer, endpoints, .. }: &Known, client: &reqwest::Client) -> Result<Vec<u8>, String> {
     let about = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
     let about: Value =
         serde_json::from_slice(&get(client, &about).await?).map_err(|error| format!("{about}: {error}"))?;
+    endpoints.send_replace(Endpoints::deserialize(&about).ok().map(|found| (found, client.clone())));
     let keys = about.get("jwks_uri").and_then(Value::as_str).ok_or("its configuration has no `jwks_uri`")?;
     get(client, keys).await
 }
 
 async fn get(client: &reqwest::Client, url: &str) -> Result<Vec<u8>, String> {
     let failed = |error: reqwest::Error| format!("{url}: {error}");
-    let mut answer = client.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    let answer = client.get(url).send().await.and_then(reqwest::Response::error_for_status).map_err(failed)?;
+    body_of(answer).await.map_err(|error| format!("{url}: {error}"))
+}
+
+async fn body_of(mut answer: reqwest::Response) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(failed)? {
+    while let Some(piece) = answer.chunk().await.map_err(|error| error.to_string())? {
         body.extend_from_slice(&piece);
         if body.len() > limits::ISSUER_ANSWER_BYTES_MAX {
-            return Err(format!("{url}: the answer has more than {} bytes", limits::ISSUER_ANSWER_BYTES_MAX));
+            return Err(format!("the answer has more than {} bytes", limits::ISSUER_ANSWER_BYTES_MAX));
         }
     }
     Ok(body)

@@ -1,0 +1,151 @@
+//! The node's part of a sign-in by OpenID Connect: the authorization code flow with PKCE, and refresh tokens.
+//!
+//! The page holds the state and the verifier. The ID token that comes back is judged with each request, like any signed token.
+
+use std::fs;
+
+use millpond::class::Class;
+use serde::{Deserialize, Serialize};
+
+use super::{Issuers, Known, body_of};
+
+/// Where an issuer signs people in, as its discovery document says.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Endpoints {
+    authorization_endpoint: String,
+    token_endpoint: String,
+}
+
+/// An issuer at which people sign in.
+#[derive(Debug, Serialize)]
+pub struct Provider {
+    issuer: String,
+    client_id: String,
+    scope: String,
+    /// None until the issuer has answered.
+    authorization_endpoint: Option<String>,
+}
+
+/// What an issuer gave to a browser.
+#[derive(Deserialize)]
+pub struct Grant {
+    issuer: String,
+    #[serde(flatten)]
+    proof: Proof,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "grant_type", rename_all = "snake_case")]
+enum Proof {
+    AuthorizationCode { code: String, code_verifier: String, redirect_uri: String },
+    RefreshToken { refresh_token: String },
+}
+
+/// What the page is given for it.
+#[derive(Deserialize, Serialize)]
+pub struct Tokens {
+    id_token: String,
+    refresh_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Refusal {
+    error: String,
+    error_description: Option<String>,
+}
+
+/// Why a sign-in gave no token.
+#[derive(Debug, thiserror::Error)]
+pub enum SignInError {
+    /// People do not sign in there.
+    #[error("the cluster file has no such issuer with `sign_in = true`")]
+    Unknown,
+    /// Too many sign in at once.
+    #[error("too many sign in at once: try again")]
+    Busy,
+    /// The issuer does not answer.
+    #[error("the issuer cannot be asked: {0}")]
+    Away(String),
+    /// The client secret is missing.
+    #[error("the `client_secret_file` of this node cannot be read: {0}")]
+    Secret(std::io::Error),
+    /// The issuer said no.
+    #[error("the issuer refused the sign-in: {0}")]
+    Refused(String),
+}
+
+impl SignInError {
+    /// What the caller can do.
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Busy | Self::Away(_) | Self::Secret(_) => Class::Retry,
+            Self::Unknown | Self::Refused(_) => Class::Refuse,
+        }
+    }
+}
+
+impl Proof {
+    fn form(&self, client_id: &str) -> String {
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        match self {
+            Self::AuthorizationCode { code, code_verifier, redirect_uri } => form
+                .append_pair("grant_type", "authorization_code")
+                .extend_pairs([("code", code), ("code_verifier", code_verifier), ("redirect_uri", redirect_uri)]),
+            Self::RefreshToken { refresh_token } => {
+                form.append_pair("grant_type", "refresh_token").append_pair("refresh_token", refresh_token)
+            }
+        };
+        form.append_pair("client_id", client_id).finish()
+    }
+}
+
+impl Issuers {
+    fn for_people(&self) -> impl Iterator<Item = &Known> {
+        self.known.iter().filter(|known| known.issuer.sign_in)
+    }
+
+    /// Where people sign in. An issuer that has not answered yet is asked again.
+    pub fn providers(&self) -> Vec<Provider> {
+        let provider = |Known { issuer, endpoints, .. }: &Known| {
+            let endpoint = endpoints.borrow().as_ref().map(|(endpoints, _)| endpoints.authorization_endpoint.clone());
+            if endpoint.is_none() {
+                self.missing.send_modify(|missing| *missing += 1);
+            }
+            Provider {
+                issuer: issuer.issuer.clone(),
+                client_id: issuer.audience.clone(),
+                scope: issuer.scopes.iter().fold("openid".to_owned(), |all, scope| all + " " + scope),
+                authorization_endpoint: endpoint,
+            }
+        };
+        self.for_people().map(provider).collect()
+    }
+
+    /// Asks the issuer for the tokens of a grant.
+    ///
+    /// # Errors
+    /// Why there are none.
+    pub async fn redeem(&self, Grant { issuer, proof }: Grant) -> Result<Tokens, SignInError> {
+        let known = self.for_people().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
+        let _place = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
+        let found = known.endpoints.borrow().clone();
+        let (endpoints, client) = found.ok_or_else(|| SignInError::Away("it has not answered yet".to_owned()))?;
+        let mut request = client
+            .post(&endpoints.token_endpoint)
+            .header("content-type", "application/x-www-form-urlencoded")
+            .body(proof.form(&known.issuer.audience));
+        if let Some(file) = &known.issuer.client_secret_file {
+            let secret = fs::read_to_string(file).map_err(SignInError::Secret)?;
+            // RFC 6749, 2.3.1: both are encoded as in a form first.
+            let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+            request = request.basic_auth(encoded(&known.issuer.audience), Some(encoded(secret.trim())));
+        }
+        let answer = request.send().await.map_err(|error| SignInError::Away(error.to_string()))?;
+        let status = answer.status();
+        let body = body_of(answer).await.map_err(SignInError::Away)?;
+        serde_json::from_slice(&body).map_err(|_| match serde_json::from_slice(&body) {
+            Ok(Refusal { error, error_description }) => SignInError::Refused(error_description.unwrap_or(error)),
+            Err(_) => SignInError::Away(format!("it answered {status} without an ID token")),
+        })
+    }
+}

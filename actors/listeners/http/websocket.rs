@@ -1,0 +1,196 @@
+//! A WebSocket over which a node sends and the other side reads. It does not know what is sent.
+//!
+//! A reader is cut off who takes too long for a frame, says nothing between two pings, or whose token is no longer good.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use axum::RequestExt as _;
+use axum::extract::Request;
+use axum::extract::ws::{CloseFrame, Message, WebSocketUpgrade, close_code};
+use axum::http::{HeaderMap, HeaderValue, header};
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
+use millpond::access::AccessError;
+use millpond::limits;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+
+use super::guard::Pass;
+use super::intake::Refused;
+
+/// The subprotocol that a node chooses where it is offered.
+const PROTOCOL: &str = "millpond";
+/// Headers that may come as subprotocols.
+const PACKED: [&str; 3] = ["authorization", "x-scope-orgid", "x-loki-response-encoding-flags"];
+
+/// Takes headers that are offered as subprotocols, `NAME.BASE64URL`. A page cannot give a WebSocket headers, and a token in the address
+/// would stand in the logs of proxies. A header that is there stays: a proxy may have set it.
+pub(super) fn unpack_headers(headers: &mut HeaderMap) {
+    let Some(offered) = headers.get(header::SEC_WEBSOCKET_PROTOCOL).cloned() else { return };
+    for (name, value) in offered.to_str().unwrap_or_default().split(',').filter_map(|one| one.trim().split_once('.')) {
+        let value = URL_SAFE_NO_PAD.decode(value).ok().and_then(|value| HeaderValue::from_bytes(&value).ok());
+        if let (Some(name), Some(value)) = (PACKED.into_iter().find(|packed| *packed == name), value) {
+            headers.entry(name).or_insert(value);
+        }
+    }
+}
+
+/// A request for a WebSocket that is not answered yet.
+pub(super) struct Opening {
+    upgrade: WebSocketUpgrade,
+    pass: Pass,
+}
+
+impl Opening {
+    /// Refuses a request that is none; `what` names the route for it.
+    pub(super) async fn of(request: &mut Request, what: &str) -> Result<Self, Refused> {
+        let pass = request.extensions_mut().remove::<Pass>().ok_or(AccessError::Nobody)?;
+        let upgrade = request.extract_parts::<WebSocketUpgrade>().await;
+        let upgrade =
+            upgrade.map_err(|error| Refused::new(error.status(), format!("{what} is a WebSocket: {error}")))?;
+        let most = limits::SOCKET_MESSAGE_BYTES_MAX;
+        let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);
+        Ok(Self { upgrade, pass })
+    }
+
+    /// Opens the socket and sends frames. An error closes it with that reason. `held` is kept until then.
+    pub(super) fn send(
+        self,
+        frames: BoxStream<'static, Result<Message, String>>,
+        held: impl Send + 'static,
+    ) -> Response {
+        let Self { upgrade, pass } = self;
+        upgrade.on_upgrade(move |socket| async move {
+            let ends = stream::once(async { Err(pass.ends().await.to_string()) });
+            follow(socket, pin!(stream::select(frames, ends))).await;
+            drop(held);
+        })
+    }
+}
+
+/// Sends frames until one side ends it.
+async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
+    let mut pings = interval_at(Instant::now() + limits::TAIL_PING, limits::TAIL_PING);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut is_there = true;
+    loop {
+        let message = tokio::select! {
+            biased;
+            came = socket.next() => match came {
+                // What a reader says does not matter, only that it is there.
+                Some(Ok(_)) => {
+                    is_there = true;
+                    continue;
+                }
+                Some(Err(_)) | None => return,
+            },
+            _ = pings.tick() => {
+                if !std::mem::take(&mut is_there) {
+                    return close(socket, close_code::POLICY, "the reader answered no ping").await;
+                }
+                Message::Ping(bytes::Bytes::new())
+            }
+            Some(frame) = frames.next() => match frame {
+                Ok(frame) => frame,
+                Err(why) => return close(socket, close_code::ERROR, &why).await,
+            },
+        };
+        match timeout(limits::TAIL_SLOW_AFTER, socket.send(message)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return,
+            Err(_) => return close(socket, close_code::POLICY, "the reader was too slow").await,
+        }
+    }
+}
+
+/// A WebSocket, or what stands for one in a test.
+trait Socket: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin {}
+
+impl<S: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin> Socket for S {}
+
+/// A close frame holds 123 bytes of reason.
+const REASON_BYTES_MAX: usize = 123;
+
+async fn close(mut socket: impl Socket, code: u16, why: &str) {
+    let mut end = why.len().min(REASON_BYTES_MAX);
+    while !why.is_char_boundary(end) {
+        end -= 1;
+    }
+    let frame = CloseFrame { code, reason: why[..end].into() };
+    // Best effort: who is too slow for a frame may be too slow for this one.
+    let _ = timeout(Duration::from_secs(1), socket.send(Message::Close(Some(frame)))).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use super::*;
+
+    /// A reader that answers pings, or does not.
+    #[derive(Debug, Default)]
+    struct Reader {
+        answers: bool,
+        unanswered: usize,
+        heard: Vec<Message>,
+    }
+
+    impl Stream for Reader {
+        type Item = Result<Message, axum::Error>;
+
+        fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+            if !self.answers || self.unanswered == 0 {
+                return Poll::Pending;
+            }
+            self.unanswered -= 1;
+            Poll::Ready(Some(Ok(Message::Pong(bytes::Bytes::new()))))
+        }
+    }
+
+    impl Sink<Message> for Reader {
+        type Error = axum::Error;
+
+        fn poll_ready(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn start_send(mut self: Pin<&mut Self>, message: Message) -> Result<(), axum::Error> {
+            self.unanswered += usize::from(matches!(message, Message::Ping(_)));
+            self.heard.push(message);
+            Ok(())
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Result<(), axum::Error>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    #[test]
+    fn only_named_headers_come_as_subprotocols_and_none_is_replaced() {
+        let offered =
+            "millpond, authorization.QmVhcmVyIHg, x-scope-orgid.Yg, origin.Yg, x-loki-response-encoding-flags.!";
+        let mut headers = HeaderMap::from_iter([(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered))]);
+        headers.insert("x-scope-orgid", HeaderValue::from_static("a"));
+        unpack_headers(&mut headers);
+        assert_eq!(headers["authorization"], "Bearer x");
+        assert_eq!(headers["x-scope-orgid"], "a");
+        assert_eq!(headers.len(), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_answers_no_ping_is_cut_off_and_who_does_stays() {
+        let (mut gone, mut there) = (Reader::default(), Reader { answers: true, ..Reader::default() });
+        timeout(3 * limits::TAIL_PING, follow(&mut gone, stream::pending())).await.expect("it is closed");
+        assert!(matches!(gone.heard[..], [Message::Ping(_), Message::Close(Some(_))]), "{:?}", gone.heard);
+        timeout(100 * limits::TAIL_PING, follow(&mut there, stream::pending())).await.expect_err("it stays open");
+        assert!(there.heard.len() >= 99, "{}", there.heard.len());
+    }
+}

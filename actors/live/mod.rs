@@ -1,0 +1,148 @@
+//! What a node tells those who watch it: its actors, its replicas and its history. The first update is whole, later ones hold what changed.
+//!
+//! A node looks at itself only while somebody watches, and one look serves all watchers. It writes and compresses its own updates; the node
+//! that a watcher is connected to passes them on unread. No actor is involved, so a watcher sees actors fail and does not fail with them.
+
+pub mod peers;
+mod rows;
+pub mod table;
+
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use millpond::id::{Boot, NodeId};
+use millpond::limits;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::rows::{ReplicaRow, Status};
+use self::table::{Changes, Table};
+use crate::site::Site;
+use crate::supervision::Event;
+
+/// What a watcher has of one node. The default is nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    boot: Boot,
+    version: u64,
+    event: u64,
+}
+
+/// What a watcher asks a node.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Ask {
+    /// What he has.
+    pub after: Cursor,
+    /// Whether he takes large updates compressed.
+    pub gzip: bool,
+}
+
+/// One message for a watcher.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Update {
+    /// A JSON object.
+    Json(String),
+    /// The same, compressed.
+    Gzip(#[serde(with = "serde_bytes")] Vec<u8>),
+}
+
+impl Update {
+    /// A value as JSON, compressed where that is allowed and pays.
+    pub fn of(value: &impl Serialize, gzip: bool) -> Self {
+        let json = serde_json::to_string(value).expect("updates have plain keys only");
+        if !gzip || json.len() < limits::LIVE_COMPRESSED_FROM_BYTES {
+            return Self::Json(json);
+        }
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        let written = encoder.write_all(json.as_bytes()).and_then(|()| encoder.finish());
+        Self::Gzip(written.expect("memory takes every write"))
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "kind", rename = "node")]
+struct NodeUpdate<'l> {
+    node: NodeId,
+    whole: bool,
+    status: Status<'l>,
+    actors: Changes<'l>,
+    replicas: Changes<'l>,
+    events: Vec<Event>,
+}
+
+/// The node as it was at its last look.
+#[derive(Debug, Default)]
+struct Looked {
+    at: Option<Instant>,
+    cursor: Cursor,
+    actors: Table,
+    replicas: Table,
+}
+
+impl Looked {
+    fn again(&mut self, site: &Site) {
+        let (now, version) = (Instant::now(), self.cursor.version + 1);
+        // The history is read first: an event after it causes another look, which shows what came of it.
+        self.cursor = Cursor { boot: site.env.boot, version, event: site.tree.history().newest() };
+        self.at = Some(now);
+        site.tree.rows(now, |name, row| self.actors.put(version, name, row));
+        for shard in site.board.groups() {
+            if let Some(row) = site.board.seat(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing)) {
+                self.replicas.put(version, &shard.to_string(), &row);
+            }
+        }
+        self.actors.sweep(version);
+        self.replicas.sweep(version);
+    }
+}
+
+/// This node, for those who watch it. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Live {
+    site: Site,
+    looked: Arc<Mutex<Looked>>,
+}
+
+impl Live {
+    /// That of a node.
+    pub fn new(site: Site) -> Self {
+        Self { site, looked: Arc::default() }
+    }
+
+    /// The handles of the node.
+    pub fn site(&self) -> &Site {
+        &self.site
+    }
+
+    fn looked(&self) -> MutexGuard<'_, Looked> {
+        self.looked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next update of this node. A watcher who has the latest one waits for an event, or until numbers are due.
+    async fn next_here(&self, Ask { after, gzip }: Ask) -> (Cursor, Update) {
+        let after = if after.boot == self.site.env.boot { after } else { Cursor::default() };
+        let history = self.site.tree.history();
+        let latest = Some(self.looked()).filter(|looked| looked.cursor == after).and_then(|looked| looked.at);
+        if let Some(at) = latest {
+            let _ = timeout_at(at + limits::LIVE_EVERY, history.passes(after.event)).await;
+            sleep_until(at + limits::LIVE_GAP).await;
+        }
+        let mut looked = self.looked();
+        if looked.at.is_none_or(|at| at.elapsed() >= limits::LIVE_GAP) {
+            looked.again(&self.site);
+        }
+        let mut events = history.after(after.event);
+        events.retain(|event| event.number <= looked.cursor.event);
+        let update = NodeUpdate {
+            node: self.site.env.node,
+            whole: after.version == 0,
+            status: Status::of(&self.site),
+            actors: looked.actors.after(after.version),
+            replicas: looked.replicas.after(after.version),
+            events,
+        };
+        (looked.cursor, Update::of(&update, gzip))
+    }
+}

@@ -1,0 +1,63 @@
+// The address holds what is shown, so a link shares it and Back undoes one step.
+
+import type { ComponentChildren } from "preact";
+import { Store } from "./store";
+
+type Key =
+  "view" | "filter" | "only" | "node" | "actor" | "q" | "range" | "order" | "columns" | "line" | "tail" | "tenant";
+/** An empty value removes its key. */
+export type Address = Partial<Record<Key, string>>;
+
+const read = (): Address => Object.fromEntries(new URLSearchParams(location.search));
+
+export const address = new Store(read());
+addEventListener("popstate", () => address.set(read()));
+
+/** The address after a change. */
+export function href(change: Address): string {
+  const url = new URL(location.href);
+  url.search = new URLSearchParams(
+    Object.entries({ ...address.value, ...change }).filter(([, value]) => value),
+  ).toString();
+  return url.href;
+}
+
+/** Changes the address without a step in the history. */
+export function replace(url: string): void {
+  history.replaceState(null, "", url);
+  address.set(read());
+}
+
+export function go(change: Address): void {
+  if (href(change) !== location.href) history.pushState(null, "", href(change));
+  address.set(read());
+}
+
+interface LinkProps {
+  to: Address;
+  children: ComponentChildren;
+  class?: string;
+  label?: string;
+  current?: boolean;
+}
+
+/** A real link, so that Ctrl+click opens a tab. */
+export function Link({ to, children, label, current, class: kind }: LinkProps) {
+  const follow = (event: MouseEvent) => {
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+    event.preventDefault();
+    go(to);
+  };
+  return (
+    <a
+      href={href(to)}
+      class={kind}
+      aria-label={label}
+      title={label}
+      aria-current={current || undefined}
+      onClick={follow}
+    >
+      {children}
+    </a>
+  );
+}

@@ -1,0 +1,27 @@
+// Numbers as people read them.
+
+const GROUPED = new Intl.NumberFormat("en");
+
+export const number = (value: number): string => GROUPED.format(value);
+
+export const counted = (count: number, one: string, many = `${one}s`): string =>
+  `${number(count)} ${count === 1 ? one : many}`;
+
+export function bytes(value: number): string {
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), 5);
+  const scaled = value / 1024 ** power;
+  return `${scaled.toFixed(power > 0 && scaled < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+}
+
+/** A span in its largest unit alone, so that the text seldom changes. */
+export function age(ms: number): string {
+  const seconds = Math.max(Math.floor(ms / 1000), 0);
+  if (seconds < 60) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86_400)} d`;
+}
+
+export const sum = (values: number[]): number => values.reduce((all, value) => all + value, 0);
+
+/** Puts shard-2 before shard-10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;

@@ -1,0 +1,105 @@
+// The updates of /api/v1/live, as far as the page reads them. docs/WEB.md describes them.
+
+export interface Actor {
+  parent: string | null;
+  state: "starting" | "running" | "backing-off" | "down" | "stopped";
+  since_ms: number;
+  restarts: number;
+  last_reason: string | null;
+  mailbox: number;
+  budget: { allowed: number; seconds: number; spent: number; down_seconds: number | null } | null;
+  details: Record<string, string>;
+}
+
+export interface Replica {
+  phase: "recovering" | "serving" | "down";
+  leads: boolean;
+  term: number;
+  segment_bytes: number;
+  head_bytes: number;
+  followers: { node: number; active: boolean; caught_up: boolean; lag: number }[];
+}
+
+export interface Copy {
+  shard: string;
+  kind: "snapshot" | "repair";
+  source: number | null;
+  bytes: number;
+  total_bytes: number;
+  bytes_per_second: number;
+  idle_seconds: number;
+}
+
+export interface Status {
+  name: string;
+  version: string;
+  now_ms: number;
+  fault_injection: boolean;
+  disk: { free_bytes: number; total_bytes: number; mark: "none" | "warning" | "refusing" };
+  copies: Copy[];
+}
+
+export interface NodeEvent {
+  number: number;
+  at_ms: number;
+  actor: string;
+  kind: "failed" | "down" | "renewed" | "back" | "peer-lost" | "peer-connected" | "peer-restarted";
+  text: string;
+}
+
+export interface Member {
+  node: number;
+  name: string | null;
+  state: "active" | "draining" | "removed";
+  zone: string;
+  url: string | null;
+  link: string;
+  reason: string | null;
+  clock_ahead_ms: number;
+  new_store?: string;
+}
+
+export interface Wish {
+  shard: string;
+  from: number | null;
+  to: number | null;
+  why: string;
+}
+
+export interface Move extends Wish {
+  id: number;
+  stage: string;
+  copy: Copy | null;
+}
+
+export interface ClusterReport {
+  seen_from: number;
+  cluster: string | null;
+  copies: number;
+  nodes: Member[];
+  moves: Move[];
+}
+
+export interface Placement {
+  leader: number | null;
+  nodes: number[];
+  lost: number[];
+}
+
+/** Rows by name; null: the row is gone. */
+export type Changes<T> = Record<string, T | null>;
+
+export interface NodeUpdate {
+  kind: "node";
+  node: number;
+  whole: boolean;
+  status: Status;
+  actors: Changes<Actor>;
+  replicas: Changes<Replica>;
+  events: NodeEvent[];
+}
+
+export type Update =
+  | NodeUpdate
+  | { kind: "silent"; node: number; why: string }
+  | { kind: "cluster"; whole: boolean; name: string; cluster: ClusterReport; shards: Changes<Placement> };

@@ -1,0 +1,122 @@
+// A long list of lines. All of them are in the page, so the browser's own search, selection and copying work.
+//
+// The browser skips blocks of lines that are out of sight, and whole chapters of blocks. A block never changes once it is full.
+
+import { address, go } from "../address";
+import { zone } from "../settings";
+import type { Zone } from "../time";
+import { selects } from "../ui/keys";
+import { copy } from "../ui/notice";
+import { pure, sameFields } from "../ui/pure";
+import { Opened } from "./opened";
+import { idOf, type Line } from "./records";
+import { columnsOf, row } from "./row";
+
+const BLOCK_LINES = 50;
+const CHAPTER_BLOCKS = 40;
+
+export interface Block {
+  number: number;
+  lines: Line[];
+}
+
+/** The blocks with more lines at their end. */
+export function appended(blocks: Block[], lines: Line[]): Block[] {
+  const last = blocks.at(-1) ?? { number: 0, lines: [] };
+  const [all, more] = [blocks.slice(0, -1), last.lines.concat(lines)];
+  for (let at = 0; at < more.length; at += BLOCK_LINES)
+    all.push({ number: last.number + at / BLOCK_LINES, lines: more.slice(at, at + BLOCK_LINES) });
+  return all;
+}
+
+/** The newest blocks that hold about so many lines. */
+export const newest = (blocks: Block[], lines: number): Block[] => blocks.slice(-Math.ceil(lines / BLOCK_LINES) - 1);
+
+export const countOf = (blocks: Block[]): number =>
+  Math.max(blocks.length - 1, 0) * BLOCK_LINES + (blocks.at(-1)?.lines.length ?? 0);
+
+export const timeOf = (id = ""): bigint => BigInt(/^\d+/.exec(id)?.[0] ?? -1);
+
+/** The line that was opened last. Of equal lines the address alone would name the first. */
+let clicked: Line | undefined;
+
+function find(blocks: Block[], id?: string): Line | undefined {
+  if (!id) return undefined;
+  const at = timeOf(id);
+  const equal = blocks.flatMap(({ lines }) => lines.filter((line) => line.at === at && idOf(line) === id));
+  return equal.find((line) => line === clicked) ?? equal[0];
+}
+
+interface BlockProps {
+  lines: Line[];
+  open?: Line;
+  columns?: string;
+  zone: Zone;
+}
+
+const BlockView = pure(({ lines, open, columns, zone }: BlockProps) => {
+  const names = columnsOf(columns);
+  const lineAt = ({ target, currentTarget }: Event) => {
+    const rows = [...(currentTarget as Element).querySelectorAll(":scope > .line")];
+    return lines[rows.indexOf((target as Element).closest("a, button, .line") as Element)];
+  };
+  const toggle = (line?: Line) => {
+    if (!line) return;
+    clicked = line;
+    go({ line: line === open ? "" : idOf(line) });
+  };
+  const pressed = (event: KeyboardEvent) => {
+    const line = lineAt(event);
+    if (event.key === "Enter") toggle(line);
+    else if (line && event.key === "c" && getSelection()?.isCollapsed) copy(line.text);
+  };
+  return (
+    <div
+      class="block"
+      style={{ "--lines": lines.length }}
+      onClick={(event) => selects(event) || toggle(lineAt(event))}
+      onKeyDown={pressed}
+    >
+      {lines.flatMap((line, at) => [
+        row(line, at, names, zone, line === open),
+        line === open && <Opened key="opened" line={line} />,
+      ])}
+    </div>
+  );
+}, sameFields);
+
+function moveInLines(event: KeyboardEvent): void {
+  const [list, from] = [event.currentTarget as Element, event.target as Element];
+  if ((event.key !== "ArrowDown" && event.key !== "ArrowUp") || (from !== list && !from.matches(".line"))) return;
+  const rows = document.createTreeWalker(list, NodeFilter.SHOW_ELEMENT, (node) =>
+    (node as Element).matches(".block > .line") ? NodeFilter.FILTER_ACCEPT : NodeFilter.FILTER_SKIP,
+  );
+  rows.currentNode = from;
+  const next = event.key === "ArrowDown" ? rows.nextNode() : rows.previousNode();
+  if (!(next instanceof HTMLElement)) return;
+  event.preventDefault();
+  next.focus();
+}
+
+export function Lines({ blocks }: { blocks: Block[] }) {
+  const { line, columns } = address.value;
+  const open = find(blocks, line);
+  const chapters = [...Map.groupBy(blocks, ({ number }) => Math.floor(number / CHAPTER_BLOCKS))];
+  return (
+    <section class="lines" aria-label="Lines" tabIndex={0} onKeyDown={moveInLines}>
+      {chapters.map(([key, chapter]) => (
+        <div key={key} class="chapter" style={{ "--lines": countOf(chapter) }}>
+          {chapter.map(({ number, lines }) => (
+            <BlockView
+              key={number}
+              lines={lines}
+              open={open && lines.includes(open) ? open : undefined}
+              columns={columns}
+              zone={zone.value}
+            />
+          ))}
+        </div>
+      ))}
+    </section>
+  );
+}

@@ -1,0 +1,19 @@
+// What a person chooses once. The browser remembers it.
+
+import { Store } from "./store";
+
+function remembered<T extends string>(name: string, usual: T, other: T): Store<T> {
+  const store = new Store(localStorage.getItem(`millpond.${name}`) === other ? other : usual);
+  store.listen(() => localStorage.setItem(`millpond.${name}`, store.value));
+  return store;
+}
+
+export const zone = remembered("zone", "local", "utc");
+export const order = remembered("order", "newest", "oldest");
+export const theme = matchMedia("(prefers-color-scheme: dark)").matches
+  ? remembered("theme", "dark", "light")
+  : remembered("theme", "light", "dark");
+
+const paint = () => (document.documentElement.dataset.theme = theme.value);
+theme.listen(paint);
+paint();

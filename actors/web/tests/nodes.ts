@@ -1,0 +1,120 @@
+// Real nodes on free ports of the loopback address.
+
+import { expect } from "@playwright/test";
+import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { resolve } from "node:path";
+import { promisify } from "node:util";
+
+export const MILLPOND = resolve(process.env.MILLPOND ?? "../../target/debug/millpond");
+
+let lastPort = 12_000 + Math.floor(Math.random() * 18_000);
+
+/** Below the ports that the system gives to clients, so a node finds its port free after a restart. */
+export async function freePort(): Promise<number> {
+  const port = ++lastPort;
+  const server = createServer().listen(port, "127.0.0.1");
+  const isFree = await once(server, "listening").then(
+    () => true,
+    () => false,
+  );
+  await new Promise((closed) => server.close(closed));
+  return isFree ? port : freePort();
+}
+
+export interface Plan {
+  nodes?: number;
+  shards?: number;
+  /** Further lines of the cluster file and of each node file. */
+  cluster?: string;
+  node?: string;
+  secure?: boolean;
+}
+
+export type Entry = [at: bigint, line: string, metadata?: Record<string, string>];
+
+export const now = (): bigint => BigInt(Date.now()) * 1_000_000n;
+
+export class Nodes {
+  readonly folder = mkdtempSync(`${tmpdir()}/millpond-web-`);
+  readonly processes = new Map<number, ChildProcess>();
+  private readonly urls: string[] = [];
+
+  async form({ nodes = 3, shards = 4, cluster = "", node = "", secure = false }: Plan = {}): Promise<void> {
+    const ids = Array.from({ length: nodes }, (_, at) => at + 1);
+    let text = `name = "web"\nshards = ${shards}\n${cluster}\n`;
+    for (const id of ids) {
+      const http = `127.0.0.1:${await freePort()}`;
+      this.urls.push(`${secure ? "https" : "http"}://${http}`);
+      text += `[[nodes]]\nid = ${id}\nname = "node-${id}"\npeer = "127.0.0.1:${await freePort()}"\nhttp = "${http}"\n`;
+      const tls = `authentication = true\ntls = { certificate = "tls/node-${id}.pem", key = "tls/node-${id}.key", authority = "tls/authority.pem" }`;
+      writeFileSync(
+        `${this.folder}/node-${id}.toml`,
+        `cluster = "cluster.toml"\nid = ${id}\ndata = "data-${id}"\n${secure ? tls : ""}\n${node}\n`,
+      );
+    }
+    writeFileSync(`${this.folder}/cluster.toml`, text);
+    if (secure) await this.run("certs", "create", "--cluster", "cluster.toml");
+    ids.forEach((id) => this.start(id));
+    for (const id of ids)
+      await expect(async () =>
+        expect(JSON.parse(await this.run("status", "--json", "--node", this.url(id))).ready).toBe(true),
+      ).toPass({ timeout: 120_000 });
+  }
+
+  url(id = 1): string {
+    return this.urls[id - 1] ?? "";
+  }
+
+  start(id: number): void {
+    const log = openSync(`${this.folder}/node-${id}.log`, "a");
+    this.processes.set(
+      id,
+      spawn(MILLPOND, ["serve", "--config", `node-${id}.toml`], { cwd: this.folder, stdio: ["ignore", log, log] }),
+    );
+  }
+
+  async kill(id: number): Promise<void> {
+    const process = this.processes.get(id);
+    if (process?.kill("SIGKILL")) await once(process, "exit");
+  }
+
+  /** Runs a command as an admin and gives what it printed. */
+  async run(...words: string[]): Promise<string> {
+    const shown = {
+      MILLPOND_AUTHORITY: "tls/authority.pem",
+      MILLPOND_CERTIFICATE: "tls/admin.pem",
+      MILLPOND_KEY: "tls/admin.key",
+    };
+    const env = { MILLPOND_URL: this.url(), ...(this.url().startsWith("https") && shown) };
+    return (await promisify(execFile)(MILLPOND, words, { cwd: this.folder, env })).stdout.trim();
+  }
+
+  async push(stream: Record<string, string>, entries: Entry[], id = 1): Promise<void> {
+    const body = JSON.stringify({
+      streams: [{ stream, values: entries.map(([at, ...rest]) => [String(at), ...rest]) }],
+    });
+    await expect(async () => {
+      const answer = await fetch(`${this.url(id)}/loki/api/v1/push`, {
+        method: "POST",
+        body,
+        headers: { "content-type": "application/json" },
+      });
+      expect([answer.status, await answer.text()]).toEqual([204, ""]);
+    }).toPass({ timeout: 60_000 });
+  }
+
+  async end(failed = false): Promise<void> {
+    for (const id of this.processes.keys()) {
+      await this.kill(id);
+      if (failed)
+        console.log(
+          `the log of node ${id} ends:\n${readFileSync(`${this.folder}/node-${id}.log`, "utf8").slice(-600)}`,
+        );
+    }
+    rmSync(this.folder, { recursive: true });
+  }
+}

@@ -1,0 +1,130 @@
+import { expect } from "@playwright/test";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import { MILLPOND } from "./nodes";
+import { button, cell, crash, expectAccessible, link, median, region, row, test } from "./page";
+
+test("an actor is crashed by its button, and its row shows restart and reason within a second", async ({
+  page,
+  nodes,
+}) => {
+  await nodes.form({ node: "fault_injection = true" });
+  await page.goto(nodes.url());
+  await page.getByLabel("Filter actors").fill("sealer");
+  const took = [];
+  for (const node of [1, 2, 3]) took.push(await crash(page, "shard-1/sealer", node));
+  expect(median(took)).toBeLessThan(1000);
+  await expectAccessible(page);
+
+  // Somebody who looked away finds it too, through any node.
+  await page.goto(nodes.url(3));
+  await expect(cell(page, "shard-1/sealer", 2)).toContainText("1 restart · crashed on purpose");
+  await expect(row(page, "shard-2")).toHaveCount(0);
+  await expect(region(page, "History").getByText(/back after \d+ ms/)).toHaveCount(3);
+  await cell(page, "log-writer", 2).click();
+  await button(page, "Crash…").click();
+  await expect(page.getByRole("dialog")).toContainText("This ends the process of node-2.");
+  await expect(button(page, "Cancel")).toBeFocused();
+  await expectAccessible(page);
+  await page.keyboard.press("Escape");
+  await expect(region(page, "Actor")).toContainText("never restarted");
+  await link(page, "3 restarted").click();
+  await expect(page.getByRole("rowheader")).toHaveText([/^node/, /^shards/, /^shard-1/, /^sealer/]);
+});
+
+test("the tree is walked by keys, and has no crash button where the node does not allow it", async ({
+  page,
+  nodes,
+  request,
+}) => {
+  await nodes.form();
+  await page.goto(nodes.url());
+  await expect(cell(page, "shards", 2)).toContainText("running");
+  await page.getByRole("treegrid").focus();
+  for (const key of ["End", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowDown", "ArrowRight", "ArrowRight", "Enter"])
+    await page.keyboard.press(key);
+  await expect(region(page, "Actor")).toContainText("shard-0/fetcher on node-2");
+  await expect(button(page, "Crash…")).toHaveCount(0);
+  const refused = await request.post(`${nodes.url()}/api/v1/nodes/2/crash`, { data: { actor: "placer" } });
+  expect([refused.status(), await refused.text()]).toEqual([403, expect.stringContaining("--fault-injection")]);
+  await page.keyboard.press("/");
+  await page.keyboard.type("shard-2/rep");
+  await expect(page.getByRole("rowheader")).toHaveText([/^node/, /^shards/, /^shard-2/, /^replica/]);
+});
+
+test("a silent node stays in sight, and the page says when its own node is away", async ({ page, nodes }) => {
+  await nodes.form();
+  await page.goto(nodes.url());
+  await expect(cell(page, "placer", 3)).toHaveText(/^running/);
+  nodes.processes.get(3)?.kill("SIGSTOP");
+  await expect(page.getByRole("columnheader").last()).toContainText(/last seen \d+ s ago/);
+  await expect(cell(page, "placer", 3)).toContainText("was running");
+  nodes.processes.get(3)?.kill("SIGCONT");
+  await expect(cell(page, "placer", 3)).toHaveText(/^running/);
+  await nodes.kill(1);
+  await expect(link(page.getByRole("alert"), "node-2")).toBeVisible();
+  nodes.start(1);
+  await expect(region(page, "History")).toContainText("node 1 runs as a new process");
+  await expect(page.getByRole("alert")).toHaveCount(0);
+});
+
+test("the first screen is small, comes from the binary alone, and fits a phone", async ({ page, nodes, request }) => {
+  await nodes.form({ shards: 16 });
+  await page.setViewportSize({ width: 375, height: 700 });
+  const policy = (await page.goto(nodes.url()))?.headers()["content-security-policy"];
+  expect(policy).toMatch(/^default-src 'none'(?!.*unsafe).*require-trusted-types-for/);
+  await expect(cell(page, "placer", 3)).toContainText("running");
+  const fetched = await page.evaluate(() =>
+    performance.getEntries().reduce((all, entry) => all + ((entry as PerformanceResourceTiming).transferSize ?? 0), 0),
+  );
+  expect(fetched).toBeLessThan(100_000);
+  const script = await request.get(`${nodes.url()}/web/page.js`);
+  expect(
+    (await script.text()) === readFileSync("dist/web/page.js", "utf8"),
+    "the binary was built with these files",
+  ).toBe(true);
+  expect(
+    (await request.get(script.url(), { headers: { "if-none-match": script.headers().etag ?? "" } })).status(),
+  ).toBe(304);
+  const live = await request.get(`${nodes.url()}/api/v1/live`);
+  expect(live.headers()["content-encoding"]).toBe("gzip");
+  expect(await live.json()).toMatchObject([
+    { kind: "cluster" },
+    ...[1, 2, 3].map((node) => ({ node, actors: { placer: { state: "running" } } })),
+  ]);
+  for (const [key, text] of [
+    ["2", "17 whole"],
+    ["3", "holds no records"],
+    ["1", "History"],
+  ] as const) {
+    await page.keyboard.press(key);
+    await expect(page.locator("main")).toContainText(text);
+    expect(await page.locator("main").evaluate((main) => main.scrollWidth)).toBeLessThanOrEqual(375);
+    await expectAccessible(page);
+  }
+});
+
+test("the demo prints an address that opens on the trees, with its kill in the history", async ({ page, nodes }) => {
+  writeFileSync(
+    `${nodes.folder}/app.log`,
+    Array.from({ length: 2000 }, (_, at) => `request ${at} ${"was answered ".repeat(30)}\n`).join(""),
+  );
+  const demo = spawn(MILLPOND, ["demo", "--keep", "--seconds", "4", "--input", "app.log"], {
+    cwd: nodes.folder,
+    stdio: ["ignore", "pipe", "inherit"],
+  });
+  let said = "";
+  demo.stdout.on("data", (piece) => (said += piece));
+  try {
+    await expect.poll(() => said, { timeout: 240_000 }).toContain("Ctrl-C ends it");
+    await page.goto(/watch the trees .* at (\S+)/.exec(said)?.[1] ?? "");
+    await expect(region(page, "History")).toContainText(
+      `node ${/killed node (\d)/.exec(said)?.[1]} is no longer connected`,
+    );
+    await cell(page, "placer", 1).click();
+    await expect(button(page, "Crash…")).toBeVisible();
+  } finally {
+    if (demo.kill("SIGINT")) await once(demo, "exit");
+  }
+});
