@@ -13,7 +13,7 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding};
+use millpond::protocol::{BodyKind, Encoding, Preset};
 use serde_json::json;
 
 use crate::env::Env;
@@ -37,6 +37,11 @@ pub struct Asked {
 }
 
 impl Asked {
+    /// Somebody connected to the port of a protocol.
+    pub fn to_send(protocol: &str, from: IpAddr) -> Self {
+        Self { who: String::new(), from: Some(from), method: "CONNECT".to_owned(), path: protocol.to_owned() }
+    }
+
     /// As the head of a request says.
     pub fn of(head: &Parts, from: Option<IpAddr>, who: &str) -> Self {
         let path = head.uri.path().chars().take(limits::AUDIT_PATH_MAX).collect();
@@ -197,6 +202,7 @@ impl KeeperState {
                 encoding: Encoding::Identity,
                 idempotency_key: Some(key),
                 partial: true,
+                preset: Preset::default(),
             };
             let landing = gate.submit(content, body, charge).await;
             let again = matches!(landing.verdict, Verdict::Unavailable(_) | Verdict::TimedOut);

@@ -20,7 +20,6 @@ use millpond::storage::error::StorageError;
 use millpond::storage::registry::Registry;
 use millpond::storage::snapshot::{self, SnapshotError};
 use millpond::storage::wal::{RecoveryReport, Wal, WalOptions};
-use tokio::net::TcpSocket;
 use tokio::sync::{Semaphore, watch};
 
 use crate::audit::Audit;
@@ -44,6 +43,7 @@ use crate::listeners::http::nodes::NodesState;
 use crate::listeners::http::pages::{Pages, Purpose};
 use crate::listeners::http::server::{Entrances, Listening};
 use crate::listeners::http::threads::Threads;
+use crate::listeners::port::{self, Port};
 use crate::live::{Live, peers};
 use crate::metadata::placer::leave_leadership;
 use crate::metadata::{self, Greeting, StoredAges, StoredIdentity};
@@ -448,7 +448,7 @@ impl Serving {
             .merge(http::login::router(issuers))
             .merge(http::web::router())
             .merge(http::backup::router(backups));
-        let intake = Intake { gate, metrics: Arc::clone(&site.metrics) };
+        let intake = Intake { gate, metrics: Arc::clone(&site.metrics), random: Arc::clone(&site.env.random) };
         let search = http::query::router(queries);
         let pages = |purpose| Pages::new(purpose, &site.config);
         let of_pages =
@@ -487,17 +487,18 @@ fn space(board: &Board) -> http::ops::SpaceReport {
 fn listen(config: &Config, tls: Option<Tls>) -> Result<Listening, BootError> {
     let address = config.node.http;
     let failed = |source| BootError::Listen { address: address.to_string(), what: "HTTP", source };
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.map_err(failed)?;
-    // A node that starts again finds its port free, whoever was connected to it.
-    socket.set_reuseaddr(true).map_err(failed)?;
-    socket.bind(address).map_err(failed)?;
-    let socket = Arc::new(socket.listen(limits::LISTEN_QUEUE).map_err(failed)?);
+    let socket = port::listen(address).map_err(failed)?;
+    let ports = config.node.listeners.iter().map(|listener| {
+        let (address, what) = (listener.address.to_string(), listener.protocol.name());
+        Port::bind(listener).map_err(|source| BootError::Listen { address, what, source })
+    });
+    let ports = ports.collect::<Result<_, _>>()?;
     if let Some(peer) = config.node.peer {
         // The transport binds it once the node runs; a port that is taken is said now, as the other one is.
         let failed = |source| BootError::Listen { address: peer.to_string(), what: "other nodes", source };
         drop(std::net::TcpListener::bind(peer).map_err(failed)?);
     }
-    Ok(Listening { socket, threads: Threads::start().map_err(BootError::Threads)?, tls, admin_key: None })
+    Ok(Listening { socket, ports, threads: Threads::start().map_err(BootError::Threads)?, tls, admin_key: None })
 }
 
 /// The bounds of the log that the configuration names.

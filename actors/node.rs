@@ -22,6 +22,7 @@ use crate::issuers::{Issuers, IssuersActor};
 use crate::links::{self, Inbound, LinksActor, LinksArguments};
 use crate::listeners::http::places::Places;
 use crate::listeners::http::server::{Entrances, HttpArguments, HttpListener, Listening};
+use crate::listeners::port::PortListener;
 use crate::log_writer::{LogWriter, LogWriterArguments};
 use crate::metadata::placer::Placer;
 use crate::metadata::{Greeting, Metadata, MetadataArguments, MetadataMessage};
@@ -227,12 +228,19 @@ fn listeners(
     let listened = listening.map(|listening| (listening, places(site.config.node.limits.connections_max)));
     supervisor(&site.clone(), "listeners", move || {
         let Some((listening, places)) = listened.clone() else { return Vec::new() };
-        let address = site.tree.seat("listeners/http", Some("listeners"));
-        let (entrances, closing) = (entrances.clone(), closing.clone());
-        vec![ChildSpec::new(&address, Restart::VITAL, move || {
-            let (listening, entrances) = (listening.clone(), entrances.clone());
-            (HttpListener, HttpArguments { listening, entrances, places: places.clone(), closing: closing.clone() })
-        })]
+        let http = HttpArguments { listening, entrances: entrances.clone(), places, closing: closing.clone() };
+        let further =
+            (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()).map(|(number, port)| {
+                let address = site.tree.seat(&format!("listeners/{}-{number}", port.protocol()), Some("listeners"));
+                let arguments = (port.clone(), http.clone());
+                ChildSpec::new(&address, site.env.knobs.isolated, move || (PortListener, arguments.clone()))
+            });
+        // HTTP stops last, and waits for the connections of all.
+        let (address, arguments) = (site.tree.seat("listeners/http", Some("listeners")), http.clone());
+        [ChildSpec::new(&address, Restart::VITAL, move || (HttpListener, arguments.clone()))]
+            .into_iter()
+            .chain(further)
+            .collect()
     })
 }
 

@@ -8,6 +8,7 @@
 //! This room reads no file and opens no socket: it is handed texts, and the names of the files they came from.
 
 mod access;
+mod listeners;
 mod origin;
 mod retention;
 mod tls;
@@ -26,6 +27,7 @@ use crate::id::NodeId;
 use crate::limits;
 
 pub use access::{CertificateGrant, ClaimGrant, Issuer, Signature};
+pub use listeners::{Listener, ListenerProtocol};
 pub use origin::{Authority, Host, Origin};
 pub use retention::{RetentionFile, RetentionRule, RetentionSettings, Selector};
 pub use tls::{TlsFile, TlsMode, TlsSettings};
@@ -275,6 +277,9 @@ pub struct NodeFile {
     /// Bounds that an operator may want to move.
     #[serde(default)]
     pub limits: LimitsFile,
+    /// Further ports.
+    #[serde(default)]
+    pub listeners: Vec<Listener>,
 }
 
 /// The `[limits]` table as it is written.
@@ -389,6 +394,9 @@ pub struct NodeSettings {
     pub limits: Limits,
     /// How it speaks TLS; none: it does not.
     pub tls: Option<TlsSettings>,
+    /// Further ports.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<Listener>,
 }
 
 /// Bounds that an operator may want to move; the others are constants.
@@ -648,6 +656,8 @@ impl NodeFile {
         let only = |mode: fn(&TlsSettings) -> TlsMode| tls.as_ref().is_some_and(|tls| mode(tls) == TlsMode::Only);
         let open = insecure || authentication && only(|tls| tls.clients);
         let http = bind(file, "http", self.http, &member.http, open)?;
+        let secured = listeners::Secured { open, asks: authentication, tls: only(|tls| tls.clients) };
+        listeners::check(file, &self.listeners, secured)?;
         let peer = match cluster.nodes.len() {
             1 => None,
             _ => Some(bind(file, "peer", self.peer, &member.peer, insecure || only(|tls| tls.nodes))?),
@@ -670,6 +680,7 @@ impl NodeFile {
             log_format: self.log_format.unwrap_or_default(),
             limits: self.limits.resolve(file)?,
             tls,
+            listeners: self.listeners,
         };
         Ok(Config { cluster, node })
     }

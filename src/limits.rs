@@ -4,6 +4,7 @@
 
 mod http;
 mod live;
+mod protocols;
 mod queries;
 mod search;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 pub use http::*;
 pub use live::*;
+pub use protocols::*;
 pub use queries::*;
 pub use search::*;
 

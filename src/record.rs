@@ -41,6 +41,11 @@ impl Text {
         &self.0
     }
 
+    /// What holds it, for [`Text::within`].
+    pub(crate) fn buffer(&self) -> &Bytes {
+        &self.0
+    }
+
     /// Its length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()

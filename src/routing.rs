@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::id::{Key, ShardId};
 use crate::label::Labels;
@@ -53,11 +53,18 @@ pub struct KeySource<'a> {
     pub every_record_timed: bool,
     /// `Intake::time_refusals`.
     pub time_refusals: u64,
+    /// `Preset::hash`.
+    pub preset: Option<u64>,
     /// Random bits, for a request that cannot be told from another.
     pub draw: u64,
 }
 
 impl RequestKey {
+    /// The key of one record that has its own.
+    pub fn of_record(tenant: &str, key: &str) -> Key {
+        Key(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
+    }
+
     /// The client's key where there is one; else the body's hash, if every record in it carries its time; else the draw.
     ///
     /// Records refused by the clock are part of the key: judged again later, the same body may hold more records, and
@@ -75,6 +82,9 @@ impl RequestKey {
         hash.update(&[0xff, kind]);
         hash.update(&source.time_refusals.to_le_bytes());
         hash.update(bytes);
+        if let Some(preset) = source.preset {
+            hash.update(&preset.to_le_bytes());
+        }
         Self { key: Key(hash.digest128()), body_hash, repeatable: kind != b'd' }
     }
 }
@@ -356,7 +366,15 @@ mod tests {
     }
 
     fn source<'a>(body: &'a [u8], idempotency_key: Option<&'a str>) -> KeySource<'a> {
-        KeySource { tenant: "fake", idempotency_key, body, every_record_timed: true, time_refusals: 0, draw: 9 }
+        KeySource {
+            tenant: "fake",
+            idempotency_key,
+            body,
+            every_record_timed: true,
+            time_refusals: 0,
+            preset: None,
+            draw: 9,
+        }
     }
 
     #[test]

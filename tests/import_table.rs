@@ -71,9 +71,9 @@ const ACTORS: [Rule; 33] = [
     ("live", "board links site supervision tree"),
     (
         "listeners",
-        "audit backup board clock ingest issuers links live messages metadata metrics moment query secrets site supervision tls tree",
+        "audit backup board clock env ingest issuers links live messages metadata metrics moment query secrets site supervision tls tree",
     ),
-    ("client", "tls"),
+    ("client", "clock tls"),
     (
         "node",
         "audit backup host ingest issuers links listeners log_writer metadata query shards site supervision tls transport",

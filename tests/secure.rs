@@ -59,6 +59,14 @@ GET * /metrics
 POST write /loki/api/v1/push
 POST write /api/prom/push
 POST write /api/v1/records
+POST write /v1/logs
+POST write /_bulk
+PUT write /logs/_create/1
+GET write /_license
+POST write /api/v2/logs
+POST write /upload
+POST write /gelf
+GET - /services/collector/health
 POST admin /api/v1/restore
 GET read /loki/api/v1/query_range?query={app=~\".%2B\"}
 GET read /loki/api/v1/query?query=vector(1)

@@ -8,11 +8,11 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
-use chrono::offset::LocalResult;
-use chrono::{DateTime, Local, TimeZone as _};
 use millpond::reader::{Entry, Manner, Reader, sniff};
 use millpond::record::Text;
 use millpond::time::Moment;
+
+use crate::clock::local_zone;
 
 /// Bytes that are read at once.
 pub const PIECE_BYTES: usize = 1 << 16;
@@ -51,15 +51,6 @@ impl Format {
             Self::Ndjson => Manner::Json,
         };
         Reader::new(manner, Moment { now, zone: local_zone })
-    }
-}
-
-/// Seconds east of Greenwich where a clock of this machine shows so many seconds since 1970.
-fn local_zone(wall: i64) -> i64 {
-    let Some(wall) = DateTime::from_timestamp(wall, 0) else { return 0 };
-    match Local.from_local_datetime(&wall.naive_utc()) {
-        LocalResult::Single(time) | LocalResult::Ambiguous(time, _) => time.offset().local_minus_utc().into(),
-        LocalResult::None => 0,
     }
 }
 

@@ -48,6 +48,9 @@ pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeFile)) -> Result<C
     let mut node = NodeFile::parse(&read(path)?, &file)?;
     let folder = path.parent().unwrap_or(Path::new(""));
     node.tls = node.tls.map(|tls| tls.with_paths(|named| folder.join(named).display().to_string()));
+    for file in node.listeners.iter_mut().filter_map(|listener| listener.shared_key_file.as_mut()) {
+        *file = folder.join(&*file).display().to_string();
+    }
     change(&mut node);
     let Some(cluster) = node.cluster.clone() else { return Ok(node.resolve(&file, None)?) };
     let cluster = folder.join(cluster);

@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use millpond::id::{NodeId, Offset, ShardId};
 use millpond::limits;
-use millpond::protocol::{ProtocolError, Refusals};
+use millpond::protocol::{Fate, ProtocolError, RefusalReason, Refusals};
 use millpond::shard::{self, Outcome};
 use tokio::time::Instant;
 
 use super::lane::{Carried, Hitch, Lane};
-use super::prepare::Prepared;
+use super::prepare::{Items, Prepared};
 use super::{Beyond, Landing, Verdict};
 use crate::messages::append::AppendOutcome;
 use crate::site::memory::Charge;
@@ -110,6 +110,7 @@ struct Request {
     accepted: usize,
     raw_bytes: usize,
     refusals: Refusals,
+    items: Items,
     /// Records of streams that are beyond the tenant's bound.
     beyond: Beyond,
     /// Whether good records are stored although others are refused.
@@ -150,6 +151,7 @@ impl Dispatch {
             accepted: 0,
             raw_bytes: 0,
             refusals: Refusals::default(),
+            items: Items::default(),
             beyond: Beyond::default(),
             in_part,
             shards: BTreeSet::new(),
@@ -201,6 +203,7 @@ impl Dispatch {
         open.accepted = prepared.accepted;
         open.raw_bytes = prepared.raw_bytes;
         open.refusals = prepared.refusals;
+        open.items = prepared.items;
         open.shards = prepared.parts.iter().map(|(shard, _)| *shard).collect();
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
@@ -269,6 +272,13 @@ impl Dispatch {
         let request = carried.request;
         let failure = match outcome {
             Outcome::Stored { .. } => None,
+            Outcome::Conflict if self.befalls_item(&carried, Fate::Known) => {
+                self.effects.push(Effect::Duplicate);
+                None
+            }
+            Outcome::TooManyStreams if self.befalls_item(&carried, Fate::Refused(RefusalReason::TooManyStreams)) => {
+                None
+            }
             Outcome::Known { .. } => {
                 self.effects.push(Effect::Duplicate);
                 None
@@ -300,6 +310,18 @@ impl Dispatch {
         };
         self.settle(request, failure);
         None
+    }
+
+    /// Where a part is one item with a key of its own, that item alone is not stored. Whether it is one.
+    fn befalls_item(&mut self, carried: &Carried, fate: Fate) -> bool {
+        let Some(open) = self.requests.get_mut(&carried.request) else { return false };
+        let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
+        open.items.list[*item].fate = fate;
+        open.accepted = open.accepted.saturating_sub(1);
+        if let Fate::Refused(reason) = fate {
+            *open.refusals.counts.entry(reason).or_default() += 1;
+        }
+        true
     }
 
     /// Whether a part that has streams beyond the tenant's bound may be stored without them.
@@ -348,6 +370,7 @@ impl Dispatch {
             accepted: open.accepted,
             raw_bytes: open.raw_bytes,
             refusals: open.refusals,
+            items: open.items.list,
             beyond: open.beyond,
             shards: open.shards.into_iter().collect(),
         };

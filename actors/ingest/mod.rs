@@ -18,7 +18,7 @@ use bytes::Bytes;
 use millpond::block::l0::L0;
 use millpond::id::{Key, ShardId};
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, ProtocolError, Refusals};
+use millpond::protocol::{BodyKind, Encoding, Item, Preset, ProtocolError, Refusals};
 use millpond::shard::{Refused, SubBatch};
 use ractor::concurrency::oneshot;
 
@@ -49,7 +49,8 @@ impl Submission {
 
     /// Whether it is prepared in less time than it takes to hand it to another thread.
     pub fn is_small(&self) -> bool {
-        let is_plain = matches!(self.content, Content::Sent { encoding: Encoding::Identity, .. });
+        // Fluent compresses within its messages.
+        let is_plain = matches!(self.content, Content::Sent { encoding: Encoding::Identity, kind, .. } if kind != BodyKind::Forward);
         is_plain && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
@@ -69,6 +70,8 @@ pub enum Content {
         idempotency_key: Option<String>,
         /// Whether good lines are stored although others are refused.
         partial: bool,
+        /// What is said of all records beside the body.
+        preset: Preset,
     },
     /// Records of a backup, which were judged when they were stored first: `millpond::backup::replay`.
     Restored {
@@ -92,6 +95,32 @@ pub struct Landing {
     pub beyond: Beyond,
     /// The shards that it touched, ascending.
     pub shards: Vec<ShardId>,
+    /// What became of each record, where its protocol answers item by item.
+    pub items: Vec<Item>,
+}
+
+impl Landing {
+    /// That of a request without records.
+    pub fn of(verdict: Verdict) -> Self {
+        let (refusals, beyond, shards, items) = Default::default();
+        Self { verdict, accepted: 0, raw_bytes: 0, refusals, beyond, shards, items }
+    }
+
+    /// Adds what was stored of the next piece of the same request.
+    pub fn add(&mut self, piece: Self) {
+        self.refusals.append(piece.refusals, self.accepted + self.refusals.total() + self.beyond.records);
+        self.accepted += piece.accepted;
+        self.raw_bytes += piece.raw_bytes;
+        self.beyond.records += piece.beyond.records;
+        self.beyond.streams += piece.beyond.streams;
+    }
+
+    /// Which records were refused while the others were stored, in words; `None` where none was.
+    pub fn refused(&self) -> Option<String> {
+        let refusals = if self.refusals.is_empty() { String::new() } else { self.refusals.to_string() };
+        let words = || format!("{} records stored, {refusals}{}", self.accepted, self.beyond).trim_end().to_owned();
+        (!self.refusals.is_empty() || !self.beyond.is_empty()).then(words)
+    }
 }
 
 /// Records that were refused because their streams are beyond the tenant's bound, while others of the request were stored.
@@ -202,6 +231,16 @@ impl Gate {
         charge.ok_or(NO_ROOM)
     }
 
+    /// A charge of nothing, for a stream whose bytes are charged as they come.
+    pub fn empty_charge(&self) -> Charge {
+        self.memory.nothing()
+    }
+
+    /// Whether this node stores records; otherwise why not.
+    pub fn ready(&self) -> Result<(), String> {
+        self.board.ready()
+    }
+
     /// How long a tenant has to wait that has sent too much.
     pub fn waits(&self, tenant: &str) -> Option<Duration> {
         self.board.may_send(tenant).err()
@@ -215,13 +254,8 @@ impl Gate {
         let (reply, landing) = oneshot();
         let sent = self.ingesters[ingester].cast(IngesterMessage::Submit { submission, reply: reply.into() });
         let landing = if sent.is_ok() { landing.await.ok() } else { None };
-        landing.unwrap_or_else(|| Landing {
-            verdict: Verdict::Unavailable("the ingester was restarted; send the request again, whole"),
-            accepted: 0,
-            raw_bytes: 0,
-            refusals: Refusals::default(),
-            beyond: Beyond::default(),
-            shards: Vec::new(),
+        landing.unwrap_or_else(|| {
+            Landing::of(Verdict::Unavailable("the ingester was restarted; send the request again, whole"))
         })
     }
 }

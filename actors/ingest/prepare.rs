@@ -4,13 +4,14 @@
 //! the same ones. It does not know who leads a shard.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
 use millpond::block::l0::Encoder;
 use millpond::id::{Key, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
-use millpond::protocol::{Acceptance, Intake, ProtocolError, Refusals, decode, inflate};
+use millpond::protocol::{Acceptance, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate};
 use millpond::record::{Record, StreamRecords};
 use millpond::routing::{KeySource, RequestKey, Strategy, split};
 use millpond::shard::{Command, SubBatch};
@@ -22,7 +23,7 @@ use crate::site::memory::Charge;
 /// A request, ready for its shards.
 #[derive(Debug)]
 pub struct Prepared {
-    /// What each shard is asked to store, ordered by shard, then part. Empty where nothing is to be stored.
+    /// What each shard is asked to store, the parts of one key in their order. Empty where nothing is to be stored.
     pub parts: Vec<(ShardId, SubBatch)>,
     /// Records in the parts.
     pub accepted: usize,
@@ -32,6 +33,17 @@ pub struct Prepared {
     pub refusals: Refusals,
     /// What the parts take.
     pub charge: Charge,
+    /// Its records, where it is answered item by item.
+    pub items: Items,
+}
+
+/// The items of a request.
+#[derive(Debug, Default)]
+pub struct Items {
+    /// In their order.
+    pub list: Vec<Item>,
+    /// Those that have a key and so a part of their own: their places, by the `body` of that part.
+    pub keyed: BTreeMap<u64, usize>,
 }
 
 thread_local! {
@@ -64,19 +76,26 @@ pub fn prepare(
 ) -> Result<Prepared, ProtocolError> {
     let Submission { content, body, mut charge, turn } = submission;
     turn.begins();
-    let (tenant, kind, encoding, idempotency_key, partial) = match content {
-        Content::Sent { tenant, kind, encoding, idempotency_key, partial } => {
-            (tenant, kind, encoding, idempotency_key, partial)
+    let (tenant, kind, encoding, idempotency_key, partial, preset) = match content {
+        Content::Sent { tenant, kind, encoding, idempotency_key, partial, preset } => {
+            (tenant, kind, encoding, idempotency_key, partial, preset)
         }
         Content::Restored { key } => return prepare_restored(body, key, rules, charge),
     };
     let body = inflate(kind, encoding, body, &mut |more| charge.grow(more as u64))?;
-    let Intake { streams, refusals, accepted, bytes_accepted, every_record_timed, time_refusals } =
-        decode(kind, &body, acceptance)?;
+    let Intake { streams, refusals, accepted, bytes_accepted, every_record_timed, time_refusals, keyed, items } =
+        decode(kind, &body, acceptance, &preset, &mut |more| charge.grow(more as u64))?;
     if !partial && !refusals.is_empty() {
-        return Ok(Prepared { parts: Vec::new(), accepted: 0, raw_bytes: 0, refusals, charge });
+        return Ok(Prepared {
+            parts: Vec::new(),
+            accepted: 0,
+            raw_bytes: 0,
+            refusals,
+            charge,
+            items: Items::default(),
+        });
     }
-    if !charge.grow((accepted * RECORD_OVERHEAD_BYTES) as u64) {
+    if !charge.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
         return Err(ProtocolError::NoRoom);
     }
     let identity = RequestKey::derive(&KeySource {
@@ -85,11 +104,29 @@ pub fn prepare(
         body: &body,
         every_record_timed,
         time_refusals,
+        preset: preset.hash(),
         draw,
     });
     let origin = Origin { key: identity.key, body: identity.body_hash, restored: false };
-    let parts = origin.parts(streams, &tenant, rules, &mut charge);
-    Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge })
+    let (mut parts, mut items) = (origin.parts(streams, &tenant, rules), Items { list: items, keyed: BTreeMap::new() });
+    for Keyed { item, key, stream } in keyed {
+        // A shard refuses a known key with another `body`. With a drawn one it refuses the item of a later request, and still knows
+        // this part when it is sent again after a failover.
+        let origin =
+            Origin { key: RequestKey::of_record(&tenant, &key), body: draw.wrapping_add(item as u64), restored: false };
+        items.keyed.insert(origin.body, item);
+        parts.extend(origin.parts(vec![stream], &tenant, rules));
+    }
+    Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge, items }.settled())
+}
+
+impl Prepared {
+    /// From now on the request takes no more than its parts and items do.
+    fn settled(mut self) -> Self {
+        let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
+        self.charge.shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
+        self
+    }
 }
 
 /// The same for records of a backup. Their key stands for their content: another version of the encoder gives other
@@ -103,8 +140,9 @@ fn prepare_restored(body: Bytes, key: Key, rules: &Rules, mut charge: Charge) ->
         return Err(ProtocolError::NoRoom);
     }
     let origin = Origin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
-    let parts = origin.parts(streams, &tenant, rules, &mut charge);
-    Ok(Prepared { parts, accepted, raw_bytes, refusals: Refusals::default(), charge })
+    let parts = origin.parts(streams, &tenant, rules);
+    Ok(Prepared { parts, accepted, raw_bytes, refusals: Refusals::default(), charge, items: Items::default() }
+        .settled())
 }
 
 /// What all parts of a request say of it.
@@ -115,24 +153,15 @@ struct Origin {
 }
 
 impl Origin {
-    /// The parts of these records, encoded. From then on the request takes no more than they do.
-    fn parts(
-        &self,
-        streams: Vec<StreamRecords>,
-        tenant: &str,
-        rules: &Rules,
-        charge: &mut Charge,
-    ) -> Vec<(ShardId, SubBatch)> {
+    /// The parts of these records, encoded.
+    fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &Rules) -> Vec<(ShardId, SubBatch)> {
         let Self { key, body, restored } = *self;
         let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);
         let encoded = parts.into_iter().map(|part| {
             let batch = ENCODER.with_borrow_mut(|encoder| encoder.encode(tenant, &part.streams));
             (part.shard, SubBatch { key, body, part: part.part, restored, streams_max: rules.streams_max, batch })
         });
-        let parts: Vec<(ShardId, SubBatch)> = encoded.collect();
-        let taken: usize = parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
-        charge.shrink_to((REQUEST_OVERHEAD_BYTES + taken) as u64);
-        parts
+        encoded.collect()
     }
 }
 
@@ -165,6 +194,7 @@ mod tests {
             content: Content::Sent {
                 tenant: "fake".into(),
                 kind: BodyKind::Json,
+                preset: Default::default(),
                 encoding: Encoding::Identity,
                 idempotency_key: key.map(str::to_owned),
                 partial,

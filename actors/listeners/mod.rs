@@ -1,3 +1,9 @@
-//! Where the outside reaches a node.
+//! Where clients come in: HTTP, and further ports for the protocols that come as streams or datagrams.
 
+mod datagrams;
+mod handshake;
 pub mod http;
+mod inbox;
+pub mod port;
+pub mod relay;
+pub mod stream;

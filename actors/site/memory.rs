@@ -68,8 +68,13 @@ impl Account {
 
     /// Charges so many bytes; `None` where that is more than is left.
     pub fn charge(&self, bytes: u64) -> Option<Charge> {
-        let mut charge = Charge { account: self.clone(), bytes: 0 };
+        let mut charge = self.nothing();
         charge.grow(bytes).then_some(charge)
+    }
+
+    /// A charge of no bytes, which may grow.
+    pub fn nothing(&self) -> Charge {
+        Charge { account: self.clone(), bytes: 0 }
     }
 
     fn take(&self, bytes: u64) -> bool {

@@ -50,6 +50,7 @@ impl fmt::Debug for Tls {
 /// What was made of the files.
 struct Material {
     to_clients: Arc<ServerConfig>,
+    to_streams: Arc<ServerConfig>,
     to_nodes: Arc<ServerConfig>,
     dialling: Arc<ClientConfig>,
     /// Of all that the files hold.
@@ -112,6 +113,9 @@ impl Material {
         // Most clients have a token, and no certificate.
         let clients = verifier().allow_unauthenticated().build().map_err(refused)?;
         let to_clients = of_others(&shown, clients, &["h2", "http/1.1"])?;
+        // Syslog and GELF clients never read. A socket that is closed with an unread ticket is reset, and loses its last records.
+        let mut to_streams = to_clients.clone();
+        (to_streams.send_tls13_tickets, to_streams.alpn_protocols) = (0, Vec::new());
         // Each connection proves anew who is there: what was revoked or renewed counts at once.
         let mut to_nodes = of_others(&own, verifier().build().map_err(refused)?, &[])?;
         to_nodes.session_storage = Arc::new(NoServerSessionStorage {});
@@ -125,7 +129,7 @@ impl Material {
             expiries.push(shown.expiry());
         }
         let (to_clients, to_nodes, dialling) = (Arc::new(to_clients), Arc::new(to_nodes), Arc::new(dialling));
-        Ok(Self { to_clients, to_nodes, dialling, hash, expiries })
+        Ok(Self { to_clients, to_streams: Arc::new(to_streams), to_nodes, dialling, hash, expiries })
     }
 }
 
@@ -177,6 +181,11 @@ impl Tls {
     /// Greets a client.
     pub fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> Accept<S> {
         TlsAcceptor::from(Arc::clone(&self.current().to_clients)).accept(stream)
+    }
+
+    /// Greets a client of a port that is no HTTP.
+    pub fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> Accept<S> {
+        TlsAcceptor::from(Arc::clone(&self.current().to_streams)).accept(stream)
     }
 
     /// Greets another node, which must show a certificate.

@@ -3,6 +3,7 @@
 //!
 //! Times are virtual milliseconds since the start of the run.
 
+use millpond_actors::client::dialect::Dialect;
 use serde::{Deserialize, Serialize};
 
 /// One run of the world. The same case gives the same trace, byte for byte.
@@ -386,6 +387,9 @@ pub struct Knobs {
     /// Clients that are a burden, and little memory to bear them with; none where it is left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burden: Option<Burden>,
+    /// The protocols of the first writers. The others send Loki's JSON and the native form.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dialects: Vec<Dialect>,
 }
 
 /// Clients that are a burden, and what nodes may take for all that clients want.

@@ -5,6 +5,7 @@
 mod asker;
 mod book;
 mod burden;
+mod dialects;
 mod follower;
 pub mod line;
 
@@ -18,6 +19,7 @@ use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond::id::{Offset, ShardId};
 use millpond::storage::lossy::Draws;
+use millpond_actors::client::dialect::Dialect;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -211,6 +213,10 @@ struct Writer {
 }
 
 impl Writer {
+    fn dialect(&self) -> Option<Dialect> {
+        self.workload.knobs.dialects.get(usize::try_from(self.client).ok()?).copied()
+    }
+
     async fn run(mut self) {
         while !self.workload.is_ending() {
             self.push().await;
@@ -243,7 +249,8 @@ impl Writer {
                 Some(_) | None => workload.observed.saw("append refused or unanswered"),
             }
             attempts += 1;
-            if attempts >= patience && !workload.is_ending() {
+            // Syslog has no key: what is sent again is stored again.
+            if attempts >= patience && !workload.is_ending() || self.dialect() == Some(Dialect::Syslog) {
                 break Outcome::Maybe;
             }
             sleep(AGAIN).await;
@@ -257,6 +264,9 @@ impl Writer {
 
     async fn attempt(&mut self, push: &Push) -> Option<Answer> {
         let node = self.workload.any_node(&mut self.draws);
+        if let Some(dialect) = self.dialect() {
+            return dialects::send(dialect, &node, push.body.clone()).await;
+        }
         let mut headers = vec![("content-type", push.kind)];
         if let Some(key) = &push.key {
             headers.push(("idempotency-key", key));
@@ -284,6 +294,7 @@ impl Writer {
         } else {
             ("/api/v1/records", "application/x-ndjson", ndjson(&made))
         };
+        let body = self.dialect().map_or(body, |dialect| dialects::body(dialect, &made));
         made.into_iter().for_each(|made| self.workload.book().sent(made.record));
         Push { uri, kind, key, body, sent }
     }
@@ -293,13 +304,16 @@ impl Writer {
         let time = now - i64::try_from(self.draws.below(4_000_000_000)).unwrap_or(0);
         let stream = self.draws.below(u64::from(self.workload.knobs.streams));
         let fields = Fields::of(id);
-        let record = Record {
+        let mut record = Record {
             timestamp: time - time % MILLISECOND,
             place: (0, id),
             labels: line::labels(self.client, stream),
             metadata: fields.metadata(),
             line: line::write(id, self.client, Format::of(self.client, stream), &words),
         };
+        if let Some(dialect) = self.dialect() {
+            dialects::complete(dialect, &mut record);
+        }
         Made { stream, trace: fields.trace, record }
     }
 

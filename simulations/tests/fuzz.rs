@@ -78,6 +78,14 @@ fn files_are_read_alike_however_they_are_cut_and_lose_no_field() {
 }
 
 #[test]
+fn every_protocol_is_read_as_it_was_written_or_refused() {
+    Target::ALL
+        .into_iter()
+        .filter(|target| matches!(target, Target::Protocol(..)))
+        .for_each(|target| holds(target, 1_500, 10, 2));
+}
+
+#[test]
 fn an_input_is_the_same_in_every_run() {
     for target in Target::ALL {
         assert_eq!(tried(target, 40), tried(target, 40), "{}", target.name());

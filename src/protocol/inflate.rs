@@ -49,6 +49,7 @@ pub type Room<'a> = &'a mut dyn FnMut(usize) -> bool;
 /// # Errors
 /// Where the bytes are damaged, inflate to more than a request may have, or to more than there is room for.
 pub fn inflate(kind: BodyKind, encoding: Encoding, body: Bytes, room: Room<'_>) -> Result<Bytes, ProtocolError> {
+    let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
         Encoding::Identity if body.len() > REQUEST_INFLATED_BYTES_MAX => return Err(TOO_LARGE),
         Encoding::Identity => body,
@@ -56,9 +57,18 @@ pub fn inflate(kind: BodyKind, encoding: Encoding, body: Bytes, room: Room<'_>) 
         Encoding::Deflate => deflate(&body, room)?,
         Encoding::Zstd => zstd(&body, room)?,
     };
-    match kind {
-        BodyKind::LokiProtobuf => snappy(&body, room),
-        BodyKind::LokiJson | BodyKind::Json | BodyKind::Records => Ok(body),
+    if kind == BodyKind::LokiProtobuf { snappy(&body, room) } else { Ok(body) }
+}
+
+/// The one message of a gRPC call, and its encoding. A byte says whether it is compressed, four say its length.
+fn grpc(encoding: Encoding, body: &Bytes) -> Result<(Encoding, Bytes), ProtocolError> {
+    let framed = body
+        .split_first_chunk::<5>()
+        .filter(|([_, length @ ..], rest)| u32::from_be_bytes(*length) as usize == rest.len());
+    match framed {
+        Some(([0, ..], _)) => Ok((Encoding::Identity, body.slice(5..))),
+        Some(([1, ..], _)) if encoding != Encoding::Identity => Ok((encoding, body.slice(5..))),
+        _ => Err(damaged("gRPC", "one message is expected, plain or in gzip, deflate or zstd")),
     }
 }
 

@@ -63,23 +63,36 @@ pub(super) struct Metadata {
 impl Metadata {
     /// Adds a field, or notes which bound it breaks.
     pub(super) fn push(&mut self, name: Text, value: Text) {
-        self.bytes += name.len() + value.len();
-        let broken = if name.is_empty() {
-            Some(RefusalReason::EmptyName)
-        } else if name.len() > LABEL_NAME_BYTES_MAX {
-            Some(RefusalReason::NameTooLong)
-        } else if self.fields.len() >= METADATA_FIELDS_MAX {
-            Some(RefusalReason::TooManyFields)
-        } else if self.bytes > METADATA_BYTES_MAX {
-            Some(RefusalReason::MetadataTooLarge)
-        } else {
-            None
-        };
-        match broken {
-            // The first reason counts.
-            Some(reason) => _ = self.broken.get_or_insert(reason),
-            None => self.fields.push((name, value)),
+        if self.admits(self.fields.len(), &name, &value) {
+            self.fields.push((name, value));
         }
+    }
+
+    /// The same for all fields of a record at once.
+    pub(super) fn of(mut fields: Vec<(Text, Text)>) -> Self {
+        let mut metadata = Self::default();
+        let good = (0..).zip(&fields).take_while(|(at, (name, value))| metadata.admits(*at, name, value)).count();
+        fields.truncate(good);
+        Self { fields, ..metadata }
+    }
+
+    /// Whether a field keeps the bounds behind so many others.
+    fn admits(&mut self, others: usize, name: &Text, value: &Text) -> bool {
+        self.bytes += name.len() + value.len();
+        let reason = if name.is_empty() {
+            RefusalReason::EmptyName
+        } else if name.len() > LABEL_NAME_BYTES_MAX {
+            RefusalReason::NameTooLong
+        } else if others >= METADATA_FIELDS_MAX {
+            RefusalReason::TooManyFields
+        } else if self.bytes > METADATA_BYTES_MAX {
+            RefusalReason::MetadataTooLarge
+        } else {
+            return true;
+        };
+        // The first reason counts.
+        self.broken.get_or_insert(reason);
+        false
     }
 }
 
@@ -130,6 +143,17 @@ impl<'a> Judge<'a> {
         line: Text,
         metadata: Metadata,
     ) -> Result<Option<Record>, ProtocolError> {
+        Ok(self.judged(at, stamp, line, metadata)?.ok())
+    }
+
+    /// The same, with the reason of a refusal.
+    pub(super) fn judged(
+        &mut self,
+        at: BodyPosition,
+        stamp: Stamp,
+        line: Text,
+        metadata: Metadata,
+    ) -> Result<Result<Record, RefusalReason>, ProtocolError> {
         self.count(metadata.fields.len())?;
         let judged = self.judge_time(stamp).and_then(|timestamp| {
             if line.len() > LINE_BYTES_MAX {
@@ -146,11 +170,11 @@ impl<'a> Judge<'a> {
                     self.intake.every_record_timed = false;
                     self.intake.refusals.strange_times += usize::from(is_strange);
                 }
-                Ok(Some(record))
+                Ok(Ok(record))
             }
             Err(reason) => {
                 self.refuse(Refusal { at, column: None, reason }, 1);
-                Ok(None)
+                Ok(Err(reason))
             }
         }
     }
@@ -213,15 +237,20 @@ impl<'a> Judge<'a> {
                 return self.refuse(Refusal { at: BodyPosition::Stream(stream), column, reason }, records.len());
             }
         };
-        self.intake.accepted += records.len();
-        let stated = level::of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-        for record in &mut records {
-            self.intake.bytes_accepted += record.raw_bytes();
-            add_level(record, stated);
-        }
+        self.accept(&labels, &mut records);
         match self.intake.streams.last_mut() {
             Some(last) if last.labels == labels => last.records.append(&mut records),
             _ => self.intake.streams.push(StreamRecords { labels, records }),
+        }
+    }
+
+    /// Counts records of a stream as accepted, and gives each its level.
+    pub(super) fn accept(&mut self, labels: &Labels, records: &mut [Record]) {
+        self.intake.accepted += records.len();
+        let stated = level::of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        for record in records {
+            self.intake.bytes_accepted += record.raw_bytes();
+            add_level(record, stated);
         }
     }
 

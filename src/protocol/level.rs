@@ -86,7 +86,7 @@ impl Level {
     }
 
     /// The severities of syslog.
-    fn of_severity(number: u8) -> Self {
+    pub(super) fn of_severity(number: u8) -> Self {
         match number {
             0 => Self::Fatal,
             1 | 2 => Self::Critical,
@@ -175,6 +175,11 @@ pub(super) fn of_fields<'a>(fields: impl IntoIterator<Item = (&'a [u8], &'a [u8]
         let (scale, value) = (scale(name)?, uncoloured(value).trim_ascii());
         Level::of_value(value).or_else(|| scale.level(value))
     })
+}
+
+/// The level of a word that may also be a severity of syslog.
+pub(super) fn of_status(word: &[u8]) -> Option<Level> {
+    Level::of_value(word).or_else(|| word.eq_ignore_ascii_case(b"notice").then_some(Level::Info))
 }
 
 /// Without the colours around it.

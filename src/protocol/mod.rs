@@ -4,13 +4,27 @@
 //! A body that cannot be read is a [`ProtocolError`]; a record in it that breaks a bound is a [`Refusal`], and the rest
 //! of the body stands. This room does not know where records go, nor what an answer looks like on the wire.
 
+mod datadog;
+mod document;
+mod elasticsearch;
+pub mod forward;
+mod framing;
+mod gather;
+mod gelf;
 mod inflate;
+mod journal;
 mod judge;
 mod label_text;
 mod level;
 mod loki_json;
 mod loki_protobuf;
+mod msgpack;
+mod otlp;
+mod preset;
 mod records;
+mod splunk;
+mod streams;
+pub mod syslog;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -18,9 +32,14 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use self::elasticsearch::{Action, Fate, Item};
+pub use self::framing::{Framer, Framing};
+use self::gather::Gather;
+pub use self::gelf::GelfDatagrams;
 pub use self::inflate::{Encoding, Room, inflate};
 pub use self::judge::SERVICE_LABELS;
 pub use self::label_text::{LabelTextError, parse_labels};
+pub use self::preset::{Preset, Zone};
 use crate::class::Class;
 use crate::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
@@ -43,9 +62,45 @@ pub enum BodyKind {
     Json,
     /// Whatever its first record looks like: JSON objects, or lines of text.
     Records,
+    /// OpenTelemetry logs in protobuf.
+    OtlpProtobuf,
+    /// The same as the message of a gRPC call.
+    OtlpGrpc,
+    /// OpenTelemetry logs in JSON.
+    OtlpJson,
+    /// A bulk request of Elasticsearch.
+    Bulk,
+    /// One document of Elasticsearch.
+    Document,
+    /// Events for Splunk's collector.
+    Splunk,
+    /// Raw text for it.
+    SplunkRaw,
+    /// Datadog's logs.
+    Datadog,
+    /// GELF messages.
+    Gelf,
+    /// Entries of journald.
+    Journal,
+    /// Syslog messages.
+    Syslog,
+    /// Fluent forward messages.
+    Forward,
 }
 
 impl BodyKind {
+    /// That of an OTLP request over HTTP, by its `Content-Type`.
+    ///
+    /// # Errors
+    /// It is neither of the two.
+    pub fn of_otlp(content_type: Option<&str>) -> Result<Self, ProtocolError> {
+        match media_type(content_type)?.to_ascii_lowercase().as_str() {
+            "application/json" => Ok(Self::OtlpJson),
+            "application/x-protobuf" | "application/protobuf" => Ok(Self::OtlpProtobuf),
+            other => Err(ProtocolError::UnknownContentType { name: other.chars().take(64).collect() }),
+        }
+    }
+
     /// What a Loki push holds, by its `Content-Type`: JSON, or protobuf for every other type that parses.
     pub fn of_push(content_type: Option<&str>) -> Result<Self, ProtocolError> {
         let media = media_type(content_type)?;
@@ -121,6 +176,21 @@ pub struct Intake {
     /// Which records were refused for their timestamps, folded to a number; 0 for none. The clock decides these, so a
     /// retry may be judged otherwise, and then it is another request.
     pub time_refusals: u64,
+    /// Records that have keys of their own. They count as accepted and are not in `streams`.
+    pub keyed: Vec<Keyed>,
+    /// Every record of a request that is answered item by item.
+    pub items: Vec<Item>,
+}
+
+/// A record that is stored once under its key, whichever requests bring it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyed {
+    /// Its place among the items.
+    pub item: usize,
+    /// Its key.
+    pub key: String,
+    /// Its stream, with this record alone.
+    pub stream: StreamRecords,
 }
 
 /// The refused records of one body: counted by reason, the first few named.
@@ -143,6 +213,17 @@ impl Refusals {
     /// Whether nothing was refused.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
+    }
+
+    /// Adds those of a later piece of the same request, before which there were so many records.
+    pub fn append(&mut self, later: Self, records: usize) {
+        later.counts.into_iter().for_each(|(reason, count)| *self.counts.entry(reason).or_default() += count);
+        for mut refusal in later.named {
+            if let BodyPosition::Record(number) = &mut refusal.at {
+                *number += records;
+            }
+            self.add(refusal, 0);
+        }
     }
 
     fn add(&mut self, refusal: Refusal, records: usize) {
@@ -181,6 +262,8 @@ pub enum BodyPosition {
     },
     /// A line of NDJSON.
     Line(usize),
+    /// A record, from 1.
+    Record(usize),
 }
 
 impl fmt::Display for BodyPosition {
@@ -189,6 +272,7 @@ impl fmt::Display for BodyPosition {
             Self::Stream(stream) => write!(f, "stream {stream}"),
             Self::Entry { stream, entry } => write!(f, "stream {stream}, entry {entry}"),
             Self::Line(line) => write!(f, "line {line}"),
+            Self::Record(record) => write!(f, "record {record}"),
         }
     }
 }
@@ -246,13 +330,23 @@ pub enum RefusalReason {
     TooManyFields,
     /// More bytes of metadata than a record may have.
     MetadataTooLarge,
+    /// It lacks the field that holds its text.
+    Missing(&'static str),
+    /// It does not have the form of its protocol.
+    Unreadable(&'static str),
+    /// It would change or remove another record.
+    AppendOnly,
+    /// Its stream is one too many for its tenant.
+    TooManyStreams,
 }
 
 impl RefusalReason {
     /// Its value of the label `reason` in metrics.
     pub fn metric(self) -> &'static str {
         match self {
-            Self::Malformed => "malformed",
+            Self::Malformed | Self::Missing(_) | Self::Unreadable(_) => "malformed",
+            Self::AppendOnly => "append_only",
+            Self::TooManyStreams => "too_many_streams",
             Self::MissingTimestamp => "missing_timestamp",
             Self::InvalidTimestamp => "invalid_timestamp",
             Self::TimestampUnit(_) => "timestamp_unit",
@@ -275,6 +369,12 @@ impl fmt::Display for RefusalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed => f.write_str("no JSON object that can be read"),
+            Self::Missing(name) => write!(f, "it has no `{name}`"),
+            Self::Unreadable(why) => f.write_str(why),
+            Self::AppendOnly => f.write_str("records are never changed or deleted: send them with `create` or `index`"),
+            Self::TooManyStreams => {
+                f.write_str("the tenant would have too many streams in a shard; use fewer label values")
+            }
             Self::MissingTimestamp => f.write_str("no timestamp"),
             Self::InvalidTimestamp => {
                 f.write_str("the timestamp is neither RFC 3339 nor whole nanoseconds in a string")
@@ -392,13 +492,32 @@ impl ProtocolError {
 }
 
 /// Reads a body that [`inflate`] returned. Lines are slices of it where they need no unescaping.
-pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
+pub fn decode(
+    kind: BodyKind,
+    body: &Bytes,
+    acceptance: &Acceptance,
+    preset: &Preset,
+    room: Room<'_>,
+) -> Result<Intake, ProtocolError> {
+    let (mut gather, mut items) = (Gather::new(acceptance, preset), Vec::new());
     match kind {
-        BodyKind::LokiProtobuf => loki_protobuf::decode(body, acceptance),
-        BodyKind::LokiJson => loki_json::decode(body, acceptance),
-        BodyKind::Json => records::decode(Manner::Json, body, acceptance),
-        BodyKind::Records => records::decode(Manner::First, body, acceptance),
+        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, acceptance),
+        BodyKind::LokiJson => return loki_json::decode(body, acceptance),
+        BodyKind::Json => return records::decode(Manner::Json, body, acceptance),
+        BodyKind::Records => return records::decode(Manner::First, body, acceptance),
+        BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut gather)?,
+        BodyKind::OtlpJson => otlp::json::decode(body, &mut gather)?,
+        BodyKind::Bulk => items = elasticsearch::bulk(body, &mut gather)?,
+        BodyKind::Document => items = elasticsearch::single(body, &mut gather)?,
+        BodyKind::Splunk => splunk::events(body, &mut gather)?,
+        BodyKind::SplunkRaw => splunk::raw(body, &mut gather)?,
+        BodyKind::Datadog => datadog::decode(body, &mut gather)?,
+        BodyKind::Gelf => gelf::decode(body, &mut gather)?,
+        BodyKind::Journal => journal::decode(body, &mut gather)?,
+        BodyKind::Syslog => syslog::decode(body, &mut gather)?,
+        BodyKind::Forward => forward::decode(body, &mut gather, room)?,
     }
+    Ok(Intake { items, ..gather.finish() })
 }
 
 #[cfg(test)]

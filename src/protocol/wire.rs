@@ -29,8 +29,8 @@ pub(super) enum Value {
     Varint(u64),
     /// Type 2: where in the body its bytes are.
     Bytes(Range<usize>),
-    /// Types 1 and 5, which no message here uses.
-    Fixed,
+    /// Types 1 and 5, as their bits.
+    Fixed(u64),
 }
 
 impl<'a> Fields<'a> {
@@ -75,6 +75,11 @@ impl<'a> Fields<'a> {
         }
     }
 
+    fn fixed(&mut self, bytes: u64) -> Result<Value, ProtocolError> {
+        let range = self.skip(bytes)?;
+        Ok(Value::Fixed(self.body[range].iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))))
+    }
+
     fn field(&mut self) -> Result<(u32, Value), ProtocolError> {
         let start = self.at;
         let key = self.varint()?;
@@ -82,12 +87,12 @@ impl<'a> Fields<'a> {
         let number = number.ok_or(malformed(start, "a field number is out of range"))?;
         let value = match key & 7 {
             0 => Value::Varint(self.varint()?),
-            1 => self.skip(8).map(|_| Value::Fixed)?,
+            1 => self.fixed(8)?,
             2 => {
                 let length = self.varint()?;
                 Value::Bytes(self.skip(length)?)
             }
-            5 => self.skip(4).map(|_| Value::Fixed)?,
+            5 => self.fixed(4)?,
             _ => return Err(malformed(start, "an unknown wire type")),
         };
         Ok((number, value))
@@ -119,7 +124,7 @@ pub(super) fn malformed(at: usize, what: &'static str) -> ProtocolError {
 pub(super) fn bytes(value: Value, message: &Range<usize>) -> Result<Range<usize>, ProtocolError> {
     match value {
         Value::Bytes(range) => Ok(range),
-        Value::Varint(_) | Value::Fixed => Err(malformed(message.start, "a field of another wire type")),
+        Value::Varint(_) | Value::Fixed(_) => Err(malformed(message.start, "a field of another wire type")),
     }
 }
 
@@ -127,6 +132,14 @@ pub(super) fn bytes(value: Value, message: &Range<usize>) -> Result<Range<usize>
 pub(super) fn number(value: Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
         Value::Varint(number) => Ok(number),
-        Value::Bytes(_) | Value::Fixed => Err(malformed(message.start, "a field of another wire type")),
+        Value::Bytes(_) | Value::Fixed(_) => Err(malformed(message.start, "a field of another wire type")),
+    }
+}
+
+/// The bits of a field that must be of type 1 or 5.
+pub(super) fn fixed(value: &Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
+    match value {
+        Value::Fixed(bits) => Ok(*bits),
+        Value::Varint(_) | Value::Bytes(_) => Err(malformed(message.start, "a field of another wire type")),
     }
 }

@@ -131,7 +131,7 @@ impl Decoder {
 
 /// The bytes of a line as text. Where none of its characters above ASCII is UTF-8, they are of Windows-1252, which nearly all old
 /// systems of the West wrote; where only some are broken, the others are kept. The carriage return at its end is none of it.
-pub(super) fn text(bytes: &Bytes) -> Text {
+pub(crate) fn text(bytes: &Bytes) -> Text {
     let gap = bytes.iter().take_while(|byte| **byte == 0).count();
     let bytes = bytes.slice(gap..bytes.len() - usize::from(bytes.len() > gap && bytes.ends_with(b"\r")));
     if let Some(text) = Text::from_utf8(bytes.clone()) {

@@ -8,7 +8,8 @@ use crate::time::{MONTHS, Moment};
 /// How far into a line its time may stand in brackets, as in access logs.
 const BRACKET_WITHIN: usize = 256;
 /// The severities of syslog, by number.
-const SEVERITIES: [&str; 8] = ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
+pub(crate) const SEVERITIES: [&str; 8] =
+    ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
 
 /// A line as it was read.
 #[derive(Debug)]

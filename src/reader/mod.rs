@@ -28,8 +28,10 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub(crate) use self::encoding::text as line_text;
 pub use self::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
-pub(crate) use self::object::mended;
+pub(crate) use self::line::SEVERITIES;
+pub(crate) use self::object::{mended, text_and_time};
 use self::parts::{Part, Parts};
 use self::split::{Form, Piece, Splitter};
 use crate::limits::LINE_BYTES_MAX;

@@ -36,10 +36,10 @@ enum Role {
     Other,
 }
 
-fn role(name: &str) -> Role {
+fn role(name: &[u8]) -> Role {
     let mut lower = [0; 20];
     let Some(lower) = lower.get_mut(..name.len()) else { return Role::Other };
-    lower.copy_from_slice(name.as_bytes());
+    lower.copy_from_slice(name);
     lower.make_ascii_lowercase();
     match &*lower {
         b"ts"
@@ -73,6 +73,19 @@ pub(super) fn read(bytes: &Bytes, moment: &Moment) -> Result<Object, usize> {
         Err(column) => parse(&mended(bytes).ok_or(column)?)?,
     };
     Ok(fields.object(bytes, moment))
+}
+
+/// Where the text stands among the members of an object, and its time with where that stands. The members stay as they are.
+pub(crate) fn text_and_time(members: &mut Vec<(Text, Any)>, moment: &Moment) -> (Option<usize>, Option<(i64, usize)>) {
+    let roles = members.iter().map(|(name, _)| role(name.as_bytes())).zip(0..);
+    let named = roles.filter(|(role, _)| *role != Role::Other).collect();
+    let fields = Fields { all: std::mem::take(members), named, labels: Vec::new() };
+    // Elasticsearch's own name goes first: beside it, `time` may be how long something took.
+    let stamp = fields.all.iter().position(|(name, _)| name.as_bytes() == b"@timestamp");
+    let stamp = stamp.and_then(|at| Some((time_of(fields.all[at].1.text.as_str(), moment)?, at)));
+    let found = (fields.text(), stamp.or_else(|| fields.time(moment)));
+    *members = fields.all;
+    found
 }
 
 fn parse(bytes: &Bytes) -> Result<Fields, usize> {
@@ -231,7 +244,7 @@ impl<'de> Visitor<'de> for Whole<'_> {
         let mut read = Fields { all: Vec::with_capacity(8), ..Fields::default() };
         let (name_in, any) = (TextIn { body: self.body, expected: "a name" }, AnyText { body: self.body, depth: 1 });
         while let Some(name) = fields.next_key_seed(name_in)? {
-            let role = role(name.as_str());
+            let role = role(name.as_bytes());
             let Some(value) = fields.next_value_seed(any)? else { continue };
             if role == Role::Labels
                 && let Some(labels) = labels_of(&value)

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond_actors::client::dialect::Dialect;
 use millpond_actors::client::http::{self, Client, Pusher, StreamBody};
 use millpond_actors::client::input::Line;
 use millpond_actors::client::local::LocalCluster;
@@ -35,16 +36,19 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) struct Args {
     /// Nodes of the cluster; with three every record is on a majority
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=5))]
-    nodes: u64,
+    pub(super) nodes: u64,
     /// Bytes of lines to send
     #[arg(long, default_value = "1GB", value_parser = bytes_argument)]
-    bytes: u64,
+    pub(super) bytes: u64,
     /// Pushes at once
     #[arg(long, default_value_t = 8)]
-    writers: usize,
+    pub(super) writers: usize,
     /// Nodes speak TLS, with each other and with clients, and ask for a token
     #[arg(long)]
     secure: bool,
+    /// Compare what these protocols cost with Loki's push; without a name, all of them
+    #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', conflicts_with = "secure")]
+    protocol: Option<Vec<Dialect>>,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -64,6 +68,9 @@ pub(super) struct Loaded {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Report> {
+    if let Some(chosen) = &args.protocol {
+        return super::protocols::run(args, chosen).await;
+    }
     let (lines, what) = lines(&args.common)?;
     let pushes = prepare(&lines, args.bytes);
     let line_bytes: u64 = pushes.iter().map(|push| push.line_bytes as u64).sum();

@@ -14,6 +14,7 @@ mod idle;
 mod ingest;
 mod overload;
 mod plain;
+mod protocols;
 mod query;
 mod questions;
 mod read;
@@ -57,6 +58,7 @@ const MEMORY_AT_MOST: f64 = (400 << 20) as f64 / 1e6;
 #[command(after_help = "\
 Examples:
   millpond bench ingest                              one node, 1 GB of generated lines in 1 MiB pushes
+  millpond bench ingest --bytes 200MB --protocol     every protocol beside Loki's push
   millpond bench ingest --nodes 3 --bytes 2GB --input app.log.zst
   millpond bench requests --seconds 3600              an hour of requests of one record: rate, cost, memory
   millpond bench failover --json                     ten kills of a leader

@@ -93,6 +93,7 @@ impl Ingester {
             parts: (0..).zip(shards).map(|(number, shard)| (*shard, part(number))).collect(),
             accepted: shards.len(),
             raw_bytes: bytes,
+            items: Items::default(),
             refusals: Refusals::default(),
             charge: Account::new(1).charge(1).unwrap(),
         };

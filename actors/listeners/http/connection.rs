@@ -41,6 +41,9 @@ const SPEAKS_PLAIN: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 60\r\n\r\n\
 this node speaks TLS alone: write https:// instead of http\r\n";
 
+/// The first bytes of HTTP/2 without TLS, as gRPC speaks it.
+const HTTP2_BEGINS: &[u8; 3] = b"PRI";
+
 /// A client, as long as its socket is open.
 #[derive(Debug)]
 pub struct Caller {
@@ -124,25 +127,27 @@ impl Caller {
         let _ = send(self.socket(), words, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }
 
-    /// Greets the client in TLS where it speaks that; `None` where that was the end of the connection.
+    /// Greets the client in TLS where it speaks that, and says whether it speaks HTTP/2; `None` where that was the end of the connection.
     async fn greet(
         &self,
         stream: Shared,
         tls: Option<&Tls>,
         closing: &mut watch::Receiver<bool>,
-    ) -> Option<Wire<Shared>> {
-        let Some(tls) = tls.filter(|tls| tls.of_clients() != TlsMode::Off) else { return Some(Wire::Plain(stream)) };
+    ) -> Option<(Wire<Shared>, bool)> {
+        let tls = tls.filter(|tls| tls.of_clients() != TlsMode::Off);
         let greeting = async {
-            let mut first = [0];
-            if self.socket().peek(&mut first).await? == 1 && first[0] != tls::FIRST_BYTE {
-                return match tls.of_clients() {
-                    TlsMode::Only => Err(io::Error::other("it does not speak TLS")),
-                    TlsMode::Off | TlsMode::Both => Ok(Wire::Plain(stream)),
-                };
+            let mut first = [0; HTTP2_BEGINS.len()];
+            let came = self.socket().peek(&mut first).await?;
+            match tls {
+                Some(tls) if came == 0 || first[0] == tls::FIRST_BYTE => {
+                    self.speaks_tls.store(true, Ordering::Relaxed);
+                    let wire = Wire::Tls(Box::new(tls.accept_client(stream).await?.into()));
+                    let has_streams = wire.has_streams();
+                    Ok((wire, has_streams))
+                }
+                Some(tls) if tls.of_clients() == TlsMode::Only => Err(io::Error::other("it does not speak TLS")),
+                Some(_) | None => Ok((Wire::Plain(stream), first == *HTTP2_BEGINS)),
             }
-            self.speaks_tls.store(true, Ordering::Relaxed);
-            let stream = tls.accept_client(stream).await?;
-            Ok(Wire::Tls(Box::new(stream.into())))
         };
         let greeted = tokio::select! {
             greeted = greeting => greeted,
@@ -151,12 +156,12 @@ impl Caller {
             _ = self.progress.overstays() => return None,
         };
         match greeted {
-            Ok(wire) => {
-                if matches!(wire, Wire::Tls(_)) {
-                    self.progress.greeted(wire.has_streams());
+            Ok((wire, has_streams)) => {
+                if has_streams || matches!(wire, Wire::Tls(_)) {
+                    self.progress.greeted(has_streams);
                     self.spoke.store(false, Ordering::Relaxed);
                 }
-                Some(wire)
+                Some((wire, has_streams))
             }
             Err(error) => {
                 self.say(SPEAKS_PLAIN);
@@ -180,12 +185,12 @@ impl Caller {
     ) {
         let Taken { accepted, place } = taken;
         let stream = Shared::new(Arc::clone(&self), said, place);
-        let Some(wire) = self.greet(stream, tls.as_ref(), &mut closing).await else { return };
+        let Some((wire, has_streams)) = self.greet(stream, tls.as_ref(), &mut closing).await else { return };
         let whence =
             Arc::new(Whence { address: self.socket().peer_addr().ok().map(|from| from.ip()), names: wire.names() });
         let caller = Arc::clone(&self);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-            if !entrance.is_for_senders(request.uri().path()) {
+            if !entrance.is_for_senders(request.method(), request.uri().path()) {
                 caller.is_no_sender.notify_one();
             }
             name_host(&mut request);
@@ -198,7 +203,7 @@ impl Caller {
             }
         });
         let served = Served { closing, others, accepted };
-        if wire.has_streams() {
+        if has_streams {
             let connection = http2::Builder::new(TokioExecutor::new())
                 .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
                 .max_header_list_size(2 * u32::try_from(limits::HEADER_BYTES_MAX).expect("some KiB"))

@@ -2,21 +2,24 @@
 //!
 //! Requests with records are most of all requests and cost little each, so they go to the intake without a look for their route.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use millpond::access::Identity;
 use millpond::limits;
 use tower::ServiceExt;
 use tower_http::compression::predicate::SizeAbove;
 use tower_http::compression::{Compression, CompressionLevel};
 
 use super::drain::drain;
+use super::endpoints::Endpoint;
 use super::guard::{Guard, Pass, Whence, challenge};
-use super::intake::{Endpoint, Intake, Refused};
+use super::intake::{self, Intake, Refused};
 use super::names::Names;
 use super::pages::Pages;
 use super::query::refusal;
@@ -25,7 +28,7 @@ use crate::audit::{Asked, Audit};
 use crate::metrics::Metrics;
 
 /// What is said to whoever asks for a path that is not served.
-const OFFERED: &str = "nothing is served at this path: records go to /loki/api/v1/push or /api/v1/records, questions to \
+const OFFERED: &str = "nothing is served at this path: records go to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records, questions to \
 /loki/api/v1/query_range; /ready, /metrics and /api/v1/status tell of this node; the web page is at /";
 
 /// What a listener serves. Cheap to clone.
@@ -61,9 +64,25 @@ impl Entrance {
         Self { names, guard, audit, senders: senders.map(Arc::new), routes }
     }
 
+    /// The way in for records; none where only operators are served.
+    pub fn intake(&self) -> Option<&Intake> {
+        self.senders.as_deref().map(|(_, intake)| intake)
+    }
+
+    /// Who sends over a connection that has no place for a token; `None` where it may not.
+    pub(crate) fn sender(&self, whence: &Whence) -> Option<Identity> {
+        self.guard.sender(whence)
+    }
+
+    /// Tells the audit of such a connection that was not let in.
+    pub(crate) fn turned_away(&self, protocol: &str, from: IpAddr, why: &str) {
+        self.intake().inspect(|intake| intake.metrics.login_failed());
+        self.audit.refused(Asked::to_send(protocol, from), StatusCode::UNAUTHORIZED.as_u16(), why);
+    }
+
     /// Whether records are sent to this path.
-    pub(super) fn is_for_senders(&self, path: &str) -> bool {
-        self.senders.is_some() && Endpoint::at(path).is_some()
+    pub(super) fn is_for_senders(&self, method: &Method, path: &str) -> bool {
+        self.senders.is_some() && Endpoint::at(method, path).is_some()
     }
 
     /// Answers a request that comes from there.
@@ -74,6 +93,7 @@ impl Entrance {
             return refusal(refused);
         }
         websocket::unpack_headers(&mut head.headers);
+        let endpoint = Endpoint::at(&head.method, head.uri.path());
         let identity = match self.guard.admit(&head, whence).await {
             Ok(identity) => identity,
             Err(error) => {
@@ -81,12 +101,14 @@ impl Entrance {
                 let asked = Asked::of(&head, whence.address, error.who().unwrap_or_default());
                 let refused = Refused::from(error);
                 self.audit.refused(asked, refused.status.as_u16(), &refused.why);
-                let mut response = refusal(refused);
+                let mut response = match endpoint {
+                    Some(endpoint) => intake::answer(endpoint, &head, Err(&refused)),
+                    None => refusal(refused),
+                };
                 challenge(&head.headers, response.headers_mut());
                 return response;
             }
         };
-        let endpoint = Endpoint::at(head.uri.path());
         if let (Some(endpoint), Some(senders)) = (endpoint, &self.senders) {
             let (pages, intake) = &**senders;
             let request = Request::from_parts(head, body);

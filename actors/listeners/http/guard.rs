@@ -99,6 +99,15 @@ impl Guard {
         }
     }
 
+    /// Who may send by the certificate of a connection alone.
+    pub(super) fn sender(&self, whence: &Whence) -> Option<Identity> {
+        if self.asks {
+            self.certified(whence).filter(|identity| identity.has(Role::Write))
+        } else {
+            Some(Identity::anybody())
+        }
+    }
+
     /// Has who failed wait. A token that was just made may be heard of here meanwhile.
     async fn identify_later(
         &self,
@@ -203,12 +212,17 @@ pub(super) fn asker(request: &Request) -> Result<Arc<Identity>, AccessError> {
 
 /// The token that a request shows.
 fn shown(headers: &HeaderMap) -> Option<String> {
-    let value = headers.get(header::AUTHORIZATION)?.to_str().unwrap_or_default().trim();
+    let Some(value) = headers.get(header::AUTHORIZATION) else {
+        return Some(headers.get("dd-api-key")?.to_str().unwrap_or_default().trim().to_owned());
+    };
+    let value = value.to_str().unwrap_or_default().trim();
     let (scheme, rest) = value.split_once(' ').unwrap_or((value, ""));
-    if scheme.eq_ignore_ascii_case("bearer") {
+    let is = |name: &str| scheme.eq_ignore_ascii_case(name);
+    let decoded = (is("basic") || is("apikey")).then(|| STANDARD.decode(rest.trim()).ok()).flatten();
+    // Elasticsearch's clients send `id:key` in Base64, or what they are given as it is.
+    if is("bearer") || is("splunk") || is("apikey") && decoded.is_none() {
         return Some(rest.trim().to_owned());
     }
-    let decoded = STANDARD.decode(rest.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"));
     let pair = String::from_utf8(decoded.unwrap_or_default()).unwrap_or_default();
     let (user, password) = pair.split_once(':').unwrap_or((&pair, ""));
     // Some clients have a place for a user alone.
@@ -243,6 +257,9 @@ mod tests {
         assert_eq!(of("bearer  mpt_1 ").as_deref(), Some("mpt_1"));
         assert_eq!(basic("grafana:mpt_1:2").as_deref(), Some("mpt_1:2"));
         assert_eq!(basic("mpt_1:").as_deref(), Some("mpt_1"));
+        for other in ["Splunk mpt_1", "ApiKey mpt_1", &format!("ApiKey {}", STANDARD.encode("id:mpt_1"))] {
+            assert_eq!(of(other).as_deref(), Some("mpt_1"), "{other}");
+        }
         assert_eq!(shown(&HeaderMap::new()), None);
         for nothing in ["Basic ???", "Digest x", "Bearer"] {
             assert_eq!(of(nothing).as_deref(), Some(""), "{nothing} is shown, and good for nothing");

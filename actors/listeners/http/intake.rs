@@ -9,20 +9,22 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method, StatusCode, header, request};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header, request};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Collected, Limited};
 use hyper::body::Frame;
 use millpond::access::Identity;
 use millpond::id::Key;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, ProtocolError, SHARDS_HEADER, Verdict as Judgement};
+use millpond::protocol::{BodyKind, Encoding, Framing, Preset, ProtocolError, SHARDS_HEADER, Verdict as Judgement};
 use tokio::time::{Instant, timeout};
 
 use super::drain::drain;
-use super::{push, records_in};
+use super::endpoints::{Endpoint, Landed, Serve, journald};
+use crate::env::Random;
 use crate::ingest::{Content, Gate, Landing, NO_ROOM, Verdict};
+use crate::listeners::relay::Relay;
 use crate::metrics::Metrics;
 use crate::site::memory::Charge;
 
@@ -33,36 +35,15 @@ const TENANT_HEADER: &str = "x-scope-orgid";
 /// The client's own key.
 const KEY_HEADER: &str = "idempotency-key";
 
-/// What these routes need.
-#[derive(Debug)]
+/// What every way in needs. Cheap to clone.
+#[derive(Clone, Debug)]
 pub struct Intake {
     /// Admission, and the way to an ingester.
     pub gate: Gate,
     /// The node's numbers.
     pub metrics: Arc<Metrics>,
-}
-
-/// What takes records in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Endpoint {
-    /// What Loki's clients send.
-    Push,
-    /// Lines of JSON.
-    Records,
-    /// Records of a backup, as `millpond restore` sends them. They are answered as a push is.
-    Restore,
-}
-
-impl Endpoint {
-    /// What takes records in under this path.
-    pub(super) fn at(path: &str) -> Option<Self> {
-        match path {
-            "/loki/api/v1/push" | "/api/prom/push" => Some(Self::Push),
-            "/api/v1/records" => Some(Self::Records),
-            "/api/v1/restore" => Some(Self::Restore),
-            _ => None,
-        }
-    }
+    /// For the keys of batches that have none.
+    pub random: Arc<dyn Random>,
 }
 
 /// Why a request was refused before an ingester saw it.
@@ -79,6 +60,26 @@ pub struct Refused {
 impl Refused {
     pub(super) fn new(status: StatusCode, why: impl ToString) -> Self {
         Self { status, why: why.to_string(), retry_after: None }
+    }
+
+    /// Whether the same request may be stored when it is sent again.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.status.is_server_error()
+            || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
+    }
+
+    /// Seconds that its client is asked to wait.
+    pub(super) fn wait(&self) -> Option<u64> {
+        let waits = matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+        waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
+    }
+
+    /// Adds the headers that tell its client what to do.
+    pub(super) fn advise(&self, headers: &mut HeaderMap) {
+        headers.extend(self.wait().map(|seconds| (header::RETRY_AFTER, seconds.into())));
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
+        }
     }
 }
 
@@ -100,40 +101,38 @@ fn status_of(error: &ProtocolError) -> StatusCode {
 }
 
 impl Intake {
-    /// Takes the records of a request in and says what became of them.
-    pub(super) async fn serve(&self, endpoint: Endpoint, request: Request, identity: Arc<Identity>) -> Response {
-        if request.method() != Method::POST {
-            drain(request.into_body());
-            return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "POST")]).into_response();
+    /// Serves a request of a sender.
+    pub(super) async fn serve(&self, endpoint: &Endpoint, request: Request, identity: Arc<Identity>) -> Response {
+        let (head, body) = request.into_parts();
+        if !endpoint.takes(&head.method) {
+            drain(body);
+            return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, endpoint.methods)]).into_response();
         }
-        match endpoint {
-            Endpoint::Push => {
-                let landed =
-                    self.take_in(request, |head| sent(&head.headers, &identity, BodyKind::of_push, true)).await;
-                self.answer("loki", landed, push::answer)
-            }
-            Endpoint::Records => {
-                let content = |head: &request::Parts| {
-                    sent(&head.headers, &identity, BodyKind::of_records, records_in::stores_a_part(head))
-                };
-                let landed = self.take_in(request, content).await;
-                self.answer("ndjson", landed, records_in::answer)
-            }
-            Endpoint::Restore => {
-                let landed = self.take_in(request, |head| restored(&head.headers)).await;
-                self.answer("restore", landed, push::answer)
-            }
-        }
+        let content = match endpoint.serve {
+            Serve::Probe(probe) => return probe(&head, &beginning(body).await, &self.gate),
+            Serve::Whole(read) => read(&head, &identity),
+            Serve::Upload(read) => match read(&head, &identity) {
+                Ok(Content::Sent { tenant, preset, encoding: Encoding::Identity, .. }) => {
+                    let (relay, mut body) = (Relay::new(self.clone(), Framing::Journal, &tenant, preset), body);
+                    // Boxed, or every push would carry its size. The relay counts what it stores.
+                    let landed = Box::pin(journald::upload(&relay, &mut body)).await;
+                    drain(body);
+                    return answer(endpoint, &head, landed.as_ref());
+                }
+                compressed => compressed,
+            },
+        };
+        let landed = self.take_in(content, body).await;
+        let response = answer(endpoint, &head, landed.as_ref());
+        // gRPC answers a failure with 200.
+        let status = outcome(landed.as_ref()).map_or_else(|refused| refused.status, |_| response.status());
+        self.count(endpoint.protocol, status, landed.as_ref().ok());
+        response
     }
 
-    /// Reads a request and waits for its outcome.
-    async fn take_in(
-        &self,
-        request: Request,
-        content: impl FnOnce(&request::Parts) -> Result<Content, Refused>,
-    ) -> Result<Landing, Refused> {
-        let (head, body) = request.into_parts();
-        let admitted = content(&head).and_then(|content| Ok((self.paced(content)?, self.admit(&body)?)));
+    /// Reads a body and waits for its outcome.
+    async fn take_in(&self, content: Result<Content, Refused>, body: Body) -> Result<Landing, Refused> {
+        let admitted = content.and_then(|content| Ok((self.paced(content)?, self.admit(announced(&body)?)?)));
         let (content, mut charge) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => {
@@ -146,7 +145,7 @@ impl Intake {
     }
 
     /// Refuses unread what comes of a tenant that has sent too much.
-    fn paced(&self, content: Content) -> Result<Content, Refused> {
+    pub(crate) fn paced(&self, content: Content) -> Result<Content, Refused> {
         let waits = match &content {
             Content::Sent { tenant, .. } => self.gate.waits(tenant),
             Content::Restored { .. } => None,
@@ -155,50 +154,62 @@ impl Intake {
         waits.map_or(Ok(content), refuse)
     }
 
-    fn admit(&self, body: &Body) -> Result<Charge, Refused> {
-        self.gate.admit(announced(body)?).map_err(|why| Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+    pub(crate) fn admit(&self, announced: usize) -> Result<Charge, Refused> {
+        self.gate.admit(announced).map_err(|why| Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
-    /// Counts what came of a request, and puts it as its endpoint does.
-    fn answer(
-        &self,
-        protocol: &'static str,
-        landed: Result<Landing, Refused>,
-        put: impl FnOnce(Result<&Landing, &Refused>) -> Response,
-    ) -> Response {
-        let mut response = put(landed.as_ref());
-        let status = response.status();
-        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-            let wait = match &landed {
-                Ok(Landing { verdict: Verdict::Malformed(ProtocolError::TooFast { seconds }), .. }) => *seconds,
-                Ok(_) => limits::RETRY_AFTER.as_secs(),
-                Err(refused) => refused.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()),
-            };
-            response.headers_mut().insert(header::RETRY_AFTER, wait.into());
-        }
-        if status == StatusCode::REQUEST_TIMEOUT {
-            response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
-        }
-        let Ok(landing) = landed else {
-            self.metrics.ingested(protocol, status.as_u16(), 0, 0);
-            return response;
-        };
+    /// Counts what came of a request.
+    pub(crate) fn count(&self, protocol: &'static str, status: StatusCode, landing: Option<&Landing>) {
+        let Some(landing) = landing else { return self.metrics.ingested(protocol, status.as_u16(), 0, 0) };
         let stored = if matches!(landing.verdict, Verdict::Stored) { landing.accepted as u64 } else { 0 };
-        let bytes = if stored > 0 { landing.raw_bytes as u64 } else { 0 };
-        self.metrics.ingested(protocol, status.as_u16(), stored, bytes);
+        self.metrics.ingested(protocol, status.as_u16(), stored, landing.raw_bytes as u64);
         if landing.beyond.records > 0 {
             self.metrics.discarded(TOO_MANY_STREAMS, landing.beyond.records as u64);
         }
         for (reason, records) in &landing.refusals.counts {
             self.metrics.discarded(reason.metric(), *records as u64);
         }
-        if stored > 0 {
-            let shards: Vec<String> = landing.shards.iter().map(|shard| shard.0.to_string()).collect();
-            let shards = shards.join(",").parse().expect("digits and commas");
-            response.headers_mut().insert(SHARDS_HEADER, shards);
-        }
-        response
     }
+}
+
+/// What came of a request, as its endpoint puts it and with the headers that all share.
+pub(super) fn answer(endpoint: &Endpoint, head: &request::Parts, landed: Landed<'_>) -> Response {
+    let mut response = (endpoint.answer)(head, landed);
+    match outcome(landed) {
+        Ok(landing) if landing.accepted > 0 && !landing.shards.is_empty() => {
+            let shards: Vec<String> = landing.shards.iter().map(|shard| shard.0.to_string()).collect();
+            response.headers_mut().insert(SHARDS_HEADER, shards.join(",").parse().expect("digits and commas"));
+        }
+        Ok(_) => {}
+        Err(refused) => {
+            refused.advise(response.headers_mut());
+            if refused.status == StatusCode::REQUEST_TIMEOUT {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+        }
+    }
+    response
+}
+
+/// The landing of a request whose accepted records are stored, or why they may not be.
+pub(crate) fn outcome<'l>(landed: Result<&'l Landing, &Refused>) -> Result<&'l Landing, Refused> {
+    let landing = landed.map_err(Refused::clone)?;
+    if let Verdict::Malformed(error) = &landing.verdict {
+        return Err(error.clone().into());
+    }
+    failure(&landing.verdict).map_or(Ok(landing), |(status, why)| Err(Refused::new(status, why)))
+}
+
+/// The same for protocols that know no partial success: a refused record is a 400, and the others are stored.
+pub(super) fn all_stored(landed: Landed<'_>) -> Result<(), Refused> {
+    outcome(landed)?.refused().map_or(Ok(()), |why| Err(Refused::new(StatusCode::BAD_REQUEST, why)))
+}
+
+/// The body of a probe; nothing where it is long or slow, as a template may be.
+async fn beginning(mut body: Body) -> Bytes {
+    let read = timeout(limits::HEADER_TIMEOUT, Limited::new(&mut body, limits::PROBE_BYTES_MAX).collect()).await;
+    drain(body);
+    read.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
 }
 
 /// The status that an outcome has on every endpoint; `None` where everything accepted was stored. With it, why.
@@ -225,23 +236,36 @@ pub(super) fn failure(verdict: &Verdict) -> Option<(StatusCode, String)> {
 }
 
 /// What the headers say of the body of a client.
-fn sent(
+pub(super) fn sent(
     headers: &HeaderMap,
     identity: &Identity,
     kind: impl FnOnce(Option<&str>) -> Result<BodyKind, ProtocolError>,
     partial: bool,
 ) -> Result<Content, Refused> {
+    let kind = kind(text(headers, header::CONTENT_TYPE.as_str())?)?;
+    sent_as(headers, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset::default())
+}
+
+/// The same where the kind is known, and the header that names the encoding.
+pub(super) fn sent_as(
+    headers: &HeaderMap,
+    identity: &Identity,
+    (kind, encoding): (BodyKind, &str),
+    partial: bool,
+    preset: Preset,
+) -> Result<Content, Refused> {
     Ok(Content::Sent {
         tenant: identity.sends_for(named_tenant(headers)?)?.into(),
-        kind: kind(text(headers, header::CONTENT_TYPE.as_str())?)?,
-        encoding: Encoding::from_header(text(headers, header::CONTENT_ENCODING.as_str())?)?,
+        kind,
+        encoding: Encoding::from_header(text(headers, encoding)?)?,
         idempotency_key: idempotency_key(headers)?,
         partial,
+        preset,
     })
 }
 
 /// The same of a body with records of a backup: its key is 32 hexadecimal digits, and it must have one.
-fn restored(headers: &HeaderMap) -> Result<Content, Refused> {
+pub(super) fn restored(headers: &HeaderMap) -> Result<Content, Refused> {
     let key = text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
     let why = "a request to restore has an Idempotency-Key of 32 hexadecimal digits";
@@ -250,7 +274,7 @@ fn restored(headers: &HeaderMap) -> Result<Content, Refused> {
 }
 
 /// A header that may come once, as text.
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Refused> {
+pub(super) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h str>, Refused> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -363,6 +387,7 @@ mod tests {
         let want = Content::Sent {
             tenant: "team-a".into(),
             kind: BodyKind::LokiJson,
+            preset: Preset::default(),
             encoding: Encoding::Gzip,
             idempotency_key: Some("k1".to_owned()),
             partial: true,
@@ -371,6 +396,7 @@ mod tests {
         let bare = Content::Sent {
             tenant: "fake".into(),
             kind: BodyKind::Records,
+            preset: Preset::default(),
             encoding: Encoding::Identity,
             idempotency_key: None,
             partial: false,

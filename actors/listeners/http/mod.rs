@@ -5,6 +5,7 @@ pub mod admin;
 pub mod backup;
 pub mod connection;
 mod drain;
+mod endpoints;
 pub mod entrance;
 pub mod guard;
 mod head;

@@ -106,6 +106,11 @@ async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, Refused> {
     })
 }
 
+/// Percent-decoding of one part of a path, where `+` is itself.
+pub(super) fn decode_segment(text: &str) -> Result<String, Refused> {
+    decode(&text.replace('+', "%2B"))
+}
+
 /// Percent-decoding of a form: `+` is a blank.
 fn decode(text: &str) -> Result<String, Refused> {
     let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));

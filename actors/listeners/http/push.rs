@@ -17,17 +17,9 @@ pub(super) fn answer(landed: Result<&Landing, &Refused>) -> Response {
     match failure(&landing.verdict) {
         Some((status, why)) if landing.refusals.is_empty() => text(status, &why),
         Some((status, why)) => text(status, &format!("{why}\n{}", landing.refusals)),
-        None if landing.refusals.is_empty() && landing.beyond.is_empty() => StatusCode::NO_CONTENT.into_response(),
-        None => {
-            let mut why = format!("{} records stored, ", landing.accepted);
-            if !landing.refusals.is_empty() {
-                why += &landing.refusals.to_string();
-            }
-            if !landing.beyond.is_empty() {
-                why += &landing.beyond.to_string();
-            }
-            text(StatusCode::BAD_REQUEST, &why)
-        }
+        None => landing
+            .refused()
+            .map_or_else(|| StatusCode::NO_CONTENT.into_response(), |why| text(StatusCode::BAD_REQUEST, &why)),
     }
 }
 
@@ -46,9 +38,16 @@ mod tests {
     use crate::ingest::{Beyond, Verdict};
 
     fn landing(verdict: Verdict, body: &'static str) -> Landing {
-        let intake = decode(BodyKind::Json, &body.into(), &Acceptance { now: 0, latest: 0, oldest: None }).unwrap();
+        let intake = decode(
+            BodyKind::Json,
+            &body.into(),
+            &Acceptance { now: 0, latest: 0, oldest: None },
+            &Default::default(),
+            &mut |_| true,
+        )
+        .unwrap();
         let (accepted, refusals) = (intake.accepted, intake.refusals);
-        Landing { verdict, accepted, raw_bytes: 0, refusals, beyond: Beyond::default(), shards: Vec::new() }
+        Landing { accepted, refusals, ..Landing::of(verdict) }
     }
 
     async fn said(response: Response) -> (u16, String) {

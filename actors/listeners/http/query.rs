@@ -15,7 +15,6 @@ use axum::response::Response;
 use axum::routing::get;
 use millpond::access::AccessError;
 use millpond::id::Level;
-use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::answer::Encoding;
 use millpond::query::plan::{Direction, Query, RangeParameters, StreamsWant};
@@ -57,18 +56,12 @@ pub fn router(gate: QueryGate) -> Router {
 
 /// A refusal as it is answered: its reason as text.
 pub(super) fn refusal(refused: Refused) -> Response {
-    let status = refused.status;
-    let mut response = Response::new(Body::from(refused.why + "\n"));
-    *response.status_mut() = status;
+    let mut response = Response::new(Body::from(format!("{}\n", refused.why)));
+    *response.status_mut() = refused.status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-        headers.insert(header::RETRY_AFTER, limits::RETRY_AFTER.as_secs().into());
-    }
-    if status == StatusCode::UNAUTHORIZED {
-        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
-    }
+    refused.advise(headers);
     response
 }
 

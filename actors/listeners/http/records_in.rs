@@ -50,7 +50,7 @@ impl From<&Refusal> for Line {
     fn from(refusal: &Refusal) -> Self {
         let line = match refusal.at {
             BodyPosition::Line(line) => Some(line),
-            BodyPosition::Stream(_) | BodyPosition::Entry { .. } => None,
+            BodyPosition::Stream(_) | BodyPosition::Entry { .. } | BodyPosition::Record(_) => None,
         };
         Self { line, column: refusal.column, reason: refusal.reason.metric(), why: refusal.reason.to_string() }
     }
@@ -94,8 +94,16 @@ mod tests {
     use crate::ingest::{Beyond, Verdict};
 
     async fn said(verdict: Verdict, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
-        let intake = decode(BodyKind::Json, &body.into(), &Acceptance { now: 0, latest: 0, oldest: None }).unwrap();
+        let intake = decode(
+            BodyKind::Json,
+            &body.into(),
+            &Acceptance { now: 0, latest: 0, oldest: None },
+            &Default::default(),
+            &mut |_| true,
+        )
+        .unwrap();
         let landing = Landing {
+            items: Vec::new(),
             verdict,
             accepted,
             raw_bytes: 0,

@@ -1,7 +1,11 @@
 //! Every route, and who may ask for it. A route that stands in no row is for admins alone.
+//!
+//! The rows of senders are in `endpoints`.
 
 use axum::http::Method;
 use millpond::access::Role;
+
+use super::endpoints::Endpoint;
 
 /// Who may ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,12 +21,11 @@ pub(super) enum Need {
 }
 
 const READ: Need = Need::Role(Role::Read);
-const WRITE: Need = Need::Role(Role::Write);
 const OPERATE: Need = Need::Role(Role::Operate);
 const ADMIN: Need = Need::Role(Role::Admin);
 
 /// Paths as the router has them, and what each needs. A name in braces stands for one part of a path, with a star for all that is left.
-const ROUTES: [(&str, Need); 51] = [
+const ROUTES: [(&str, Need); 47] = [
     ("/", Need::Nothing),
     ("/web/page.js", Need::Nothing),
     ("/web/page.css", Need::Nothing),
@@ -31,10 +34,6 @@ const ROUTES: [(&str, Need); 51] = [
     ("/ready", Need::Nothing),
     ("/livez", Need::Nothing),
     ("/metrics", Need::Metrics),
-    ("/loki/api/v1/push", WRITE),
-    ("/api/prom/push", WRITE),
-    ("/api/v1/records", WRITE),
-    ("/api/v1/restore", ADMIN),
     ("/loki/api/v1/query_range", READ),
     ("/loki/api/v1/query", READ),
     ("/loki/api/v1/labels", READ),
@@ -79,7 +78,7 @@ const ROUTES: [(&str, Need); 51] = [
 /// Limits of tenants: an operator sees them, an admin sets them.
 const TENANTS: &str = "/api/v1/tenants";
 
-fn fits(pattern: &str, path: &str) -> bool {
+pub(super) fn fits(pattern: &str, path: &str) -> bool {
     let (mut parts, mut given) = (pattern.split('/'), path.split('/'));
     loop {
         match (parts.next(), given.next()) {
@@ -91,8 +90,16 @@ fn fits(pattern: &str, path: &str) -> bool {
     }
 }
 
+/// Whether a path stands in a row here.
+pub(super) fn has_row(path: &str) -> bool {
+    ROUTES.iter().any(|(pattern, _)| fits(pattern, path))
+}
+
 /// What a request needs.
 pub(super) fn need(method: &Method, path: &str) -> Need {
+    if let Some(endpoint) = Endpoint::at(method, path) {
+        return endpoint.need;
+    }
     if path == TENANTS {
         return if method.is_safe() { OPERATE } else { ADMIN };
     }
@@ -111,7 +118,10 @@ mod tests {
     fn served() -> BTreeSet<String> {
         let actors = Path::new(env!("CARGO_MANIFEST_DIR"));
         let http = fs::read_dir(actors.join("listeners/http")).unwrap().map(|entry| entry.unwrap().path());
-        let texts = http.chain([actors.join("boot.rs")]).map(|path| fs::read_to_string(path).unwrap());
+        let texts = http
+            .filter(|path| path.is_file())
+            .chain([actors.join("boot.rs")])
+            .map(|path| fs::read_to_string(path).unwrap());
         let quoted = |text: &str| text.split('"').next().unwrap().to_owned();
         let routes = texts.flat_map(|text| text.split(".route(\"").skip(1).map(quoted).collect::<Vec<_>>());
         routes.filter(|route| route.starts_with('/')).collect()
@@ -119,9 +129,7 @@ mod tests {
 
     #[test]
     fn every_route_that_is_served_stands_in_a_row_and_every_row_is_served() {
-        let mut served = served();
-        // These are no routes of the router, since most requests go there.
-        served.extend(["/loki/api/v1/push", "/api/prom/push", "/api/v1/records", "/api/v1/restore"].map(str::to_owned));
+        let served = served();
         let known: BTreeSet<String> =
             ROUTES.iter().map(|(path, _)| (*path).to_owned()).chain([TENANTS.to_owned()]).collect();
         assert_eq!(served.difference(&known).collect::<Vec<_>>(), Vec::<&String>::new(), "who may ask for these?");

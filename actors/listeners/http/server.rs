@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use millpond::access::TokenHash;
 use millpond::limits;
 use tokio::net::{TcpListener, TcpStream};
@@ -16,6 +17,7 @@ use super::connection::{self, Caller};
 use super::entrance::Entrance;
 use super::places::{Place, Places};
 use super::threads::Threads;
+use crate::listeners::port::Port;
 use crate::supervision::{Actor, ActorError, Own};
 use crate::tls::Tls;
 
@@ -44,6 +46,8 @@ pub struct Entrances {
 pub struct Listening {
     /// The listening socket.
     pub socket: Arc<TcpListener>,
+    /// Further ports.
+    pub ports: Vec<Port>,
     /// The threads for them.
     pub threads: Threads,
     /// What TLS is spoken with, where it is.
@@ -53,7 +57,7 @@ pub struct Listening {
 }
 
 /// What the listener starts with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct HttpArguments {
     /// Where clients come in.
     pub listening: Listening,
@@ -90,8 +94,11 @@ impl Actor for HttpListener {
     type State = HttpState;
 
     async fn pre_start(&self, myself: &Own<HttpMessage>, arguments: HttpArguments) -> Result<HttpState, ActorError> {
-        let HttpArguments { listening: Listening { socket, threads, tls, .. }, entrances, places, closing } = arguments;
-        let accepting = threads.of_senders().spawn(accept(socket, places.clone(), myself.clone()));
+        let HttpArguments { listening: Listening { socket, ports, threads, tls, .. }, entrances, places, closing } =
+            arguments;
+        let sockets = ports.iter().filter_map(Port::http).chain([socket]);
+        let accepting = join_all(sockets.map(|socket| accept(socket, places.clone(), myself.clone())));
+        let accepting = threads.of_senders().spawn(async { drop(accepting.await) });
         Ok(HttpState { threads, tls, entrances, places, closing, accepting, complained: None })
     }
 

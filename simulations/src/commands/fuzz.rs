@@ -49,6 +49,8 @@ Targets:
   blocks      sealed blocks with wrong columns: every question ends, and what is read can be written again
   scan        searches in many records at once: they keep what looking at each keeps
   reader      files and bodies as people have them: read alike however they are cut, and no field is lost
+  otlp, elasticsearch, syslog, forward, splunk, journald, datadog, gelf
+              bodies and streams of that protocol: read as they were written, and alike however they are cut
 
 Exit codes: 0 nothing was found, 1 something was, 2 wrong usage."#)]
 pub(crate) struct Args {

@@ -6,6 +6,8 @@
 
 use millpond::limits;
 
+use millpond_actors::client::dialect::Dialect;
+
 use super::Dice;
 use crate::case::{Asking, Burden, Knobs, Merging};
 
@@ -50,6 +52,7 @@ pub(super) fn draw(dice: &mut Dice) -> Knobs {
         asking: None,
         merging: None,
         burden: None,
+        dialects: Vec::new(),
     }
 }
 
@@ -68,6 +71,11 @@ pub(super) fn merging(dice: &mut Dice) -> Merging {
         full_bytes: first_bytes * dice.between(2, 8),
         segments: narrow(dice.edgy(limits::MERGE_SEGMENTS_LEAST as u64, 125, limits::SEGMENTS_PER_SHARD as u64)),
     }
+}
+
+/// The protocols of up to half of the writers.
+pub(super) fn dialects(dice: &mut Dice, clients: u32) -> Vec<Dialect> {
+    (0..dice.between(0, u64::from(clients).div_ceil(2))).map(|_| *dice.pick(&Dialect::all()[1..])).collect()
 }
 
 /// Clients that are a burden, and memory that they can fill.

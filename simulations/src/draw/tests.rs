@@ -33,6 +33,13 @@ fn the_same_seed_draws_the_same_case() {
 }
 
 #[test]
+fn the_first_hundred_seeds_speak_every_protocol() {
+    let spoken: BTreeSet<String> =
+        (0..100).flat_map(|seed| draw(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
+    assert_eq!(spoken.len(), millpond_actors::client::dialect::Dialect::all().len() - 1, "{spoken:?}");
+}
+
+#[test]
 fn a_case_survives_being_written_and_read() {
     for case in cases().step_by(37) {
         let text = serde_json::to_string_pretty(&case).unwrap();

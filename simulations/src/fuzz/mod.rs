@@ -16,6 +16,7 @@ mod lines;
 mod params;
 mod parser;
 mod pen;
+mod protocols;
 mod push;
 mod queries;
 mod reader;
@@ -27,6 +28,8 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
+
+use millpond_actors::client::dialect::Dialect;
 
 use crate::draw::stream;
 use pen::Pen;
@@ -55,11 +58,13 @@ pub enum Target {
     Scan,
     /// Files and bodies in the forms that people have: they are read alike however they are cut, and lose no field.
     Reader,
+    /// Bodies and streams of another protocol: read as they were written, and alike however they are cut.
+    Protocol(&'static str, Dialect),
 }
 
 impl Target {
     /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 17] = [
         Self::Parser,
         Self::Evaluator,
         Self::Push,
@@ -69,6 +74,14 @@ impl Target {
         Self::Blocks,
         Self::Scan,
         Self::Reader,
+        Self::Protocol("otlp", Dialect::Otlp),
+        Self::Protocol("elasticsearch", Dialect::Elasticsearch),
+        Self::Protocol("syslog", Dialect::Syslog),
+        Self::Protocol("forward", Dialect::Forward),
+        Self::Protocol("splunk", Dialect::Splunk),
+        Self::Protocol("journald", Dialect::Journald),
+        Self::Protocol("datadog", Dialect::Datadog),
+        Self::Protocol("gelf", Dialect::Gelf),
     ];
 
     /// Its name on the command line.
@@ -83,6 +96,7 @@ impl Target {
             Self::Blocks => "blocks",
             Self::Scan => "scan",
             Self::Reader => "reader",
+            Self::Protocol(name, _) => name,
         }
     }
 
@@ -97,9 +111,14 @@ impl Target {
         match self {
             Self::Parser => Duration::from_millis(100) * pages,
             // One form is put to eleven questions, each of which compiles its expressions.
-            Self::Params | Self::Push | Self::Frames | Self::Disk | Self::Blocks | Self::Scan | Self::Reader => {
-                Duration::from_millis(500) + Duration::from_millis(100) * pages
-            }
+            Self::Params
+            | Self::Push
+            | Self::Frames
+            | Self::Disk
+            | Self::Blocks
+            | Self::Scan
+            | Self::Reader
+            | Self::Protocol(..) => Duration::from_millis(500) + Duration::from_millis(100) * pages,
             Self::Evaluator => Duration::from_secs(5),
         }
     }
@@ -225,6 +244,7 @@ impl Fuzzer {
             Target::Disk => disk::run(pen, self.disk.get_or_insert_with(disk::Good::new), &self.corpus, note),
             Target::Blocks => blocks::run(pen, note),
             Target::Scan => scan::run(pen, note),
+            Target::Protocol(_, dialect) => protocols::run(pen, dialect, &self.corpus, note),
             Target::Reader => reader::run(pen, &self.corpus, note),
         }
     }

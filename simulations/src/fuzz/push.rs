@@ -13,13 +13,13 @@ use millpond::limits::{
     BATCH_ROWS_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REFUSALS_NAMED_MAX,
     REQUEST_INFLATED_BYTES_MAX, TIMESTAMP_AHEAD_MAX,
 };
-use millpond::protocol::{Acceptance, BodyKind, Encoding, Intake, decode, inflate, parse_labels};
+use millpond::protocol::{Acceptance, BodyKind, Encoding, Intake, Preset, decode, inflate, parse_labels};
 
 use super::pen::{Pen, varint};
 use super::{Note, Outcome};
 
 /// What the clock says.
-const NOW: i64 = 1_700_000_000_000_000_000;
+pub(super) const NOW: i64 = 1_700_000_000_000_000_000;
 
 const WORDS: &[&[u8]] = &[
     b"{",
@@ -283,14 +283,15 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
     }
     let acceptance =
         Acceptance { now: NOW, latest: NOW, oldest: if pen.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) } };
-    read(kind, &inflated, &acceptance)
+    read(kind, &inflated, &acceptance, &Preset::default())
 }
 
-fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance) -> Outcome {
-    let Ok(intake) = decode(kind, body, acceptance) else { return Ok(false) };
-    if decode(kind, body, acceptance).as_ref() != Ok(&intake) {
+pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Outcome {
+    let Ok(mut intake) = decode(kind, body, acceptance, preset, &mut |_| true) else { return Ok(false) };
+    if decode(kind, body, acceptance, preset, &mut |_| true).as_ref() != Ok(&intake) {
         return Err("it is judged otherwise the second time".to_owned());
     }
+    intake.streams.extend(intake.keyed.drain(..).map(|keyed| keyed.stream));
     counted(&intake)?;
     for stream in &intake.streams {
         // `service_name` may come on top.

@@ -25,7 +25,10 @@ certificates = [{ name = "a", roles = ["read"] }]
 "#;
 
 /// What a node file must say where it has one table of each kind.
-const LEAST_NODE: &str = r#"tls = { certificate = "node.pem", key = "node.key", authority = "authority.pem" }"#;
+const LEAST_NODE: &str = r#"
+tls = { certificate = "node.pem", key = "node.key", authority = "authority.pem" }
+listeners = [{ protocol = "syslog", address = "127.0.0.1:514" }]
+"#;
 
 #[derive(Clone, Copy, Debug)]
 enum File {

@@ -1,0 +1,99 @@
+//! Sends a body of any protocol to a node of a cluster on this machine.
+//!
+//! Further listeners have the port of the first node, which is reserved, on other addresses of the loopback range.
+
+use std::io;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::{Method, Request};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use millpond::config::ListenerProtocol;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::dialect::Dialect;
+use super::http::Client;
+use super::local::LocalCluster;
+
+/// Where the nodes of a cluster take records.
+#[derive(Clone, Debug)]
+pub struct Ports {
+    urls: Vec<String>,
+}
+
+impl Ports {
+    /// Those of a cluster.
+    pub fn of(cluster: &LocalCluster) -> Self {
+        Self { urls: cluster.urls() }
+    }
+
+    /// Where a node listens for a protocol.
+    pub fn address(&self, protocol: ListenerProtocol, node: impl std::fmt::Display) -> String {
+        format!("127.0.{}.{node}:{}", protocol as u8 + 1, self.urls[0].rsplit(':').next().unwrap_or_default())
+    }
+
+    /// The table of a node file that has each node listen there.
+    pub fn listener(&self, protocol: ListenerProtocol) -> String {
+        format!("[[listeners]]\nprotocol = \"{}\"\naddress = \"{}\"\n", protocol.name(), self.address(protocol, "{id}"))
+    }
+
+    /// Sends a body to a node, from 1, and waits until it is stored. Syslog has no answer: the node closes the connection then.
+    ///
+    /// # Errors
+    /// Why it may not be stored.
+    pub async fn send(&self, client: &Client, dialect: Dialect, node: usize, body: Bytes) -> io::Result<()> {
+        let refused = |what: String| Err(io::Error::other(format!("{dialect:?}: {what}")));
+        let Some((path, media)) = dialect.route() else {
+            let protocol =
+                if dialect == Dialect::Syslog { ListenerProtocol::Syslog } else { ListenerProtocol::Forward };
+            let answer = exchange(&self.address(protocol, node), &body).await?;
+            return if answer.is_empty() && dialect == Dialect::Forward {
+                refused("no ack".to_owned())
+            } else {
+                Ok(())
+            };
+        };
+        let url = format!("{}{path}", self.urls[node - 1]);
+        if dialect == Dialect::OtlpGrpc {
+            return call(
+                Request::post(url).header("content-type", media).body(Full::new(body)).map_err(io::Error::other)?,
+            )
+            .await;
+        }
+        let answer =
+            client.request(Method::POST, &url, &[("content-type", media)], body).await.map_err(io::Error::other)?;
+        if answer.status.is_success() { Ok(()) } else { refused(answer.text()) }
+    }
+}
+
+/// Sends bytes over a connection of their own, and gives all that comes back until the node closes it.
+///
+/// # Errors
+/// The system's.
+pub async fn exchange(address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let (mut stream, mut answer) = (TcpStream::connect(address).await?, Vec::new());
+    stream.write_all(bytes).await?;
+    stream.shutdown().await?;
+    stream.read_to_end(&mut answer).await?;
+    Ok(answer)
+}
+
+/// One call of gRPC, over HTTP/2 without TLS.
+async fn call(request: Request<Full<Bytes>>) -> io::Result<()> {
+    let stream = TcpStream::connect(request.uri().authority().map_or("", |host| host.as_str())).await?;
+    stream.set_nodelay(true)?;
+    let called = async {
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        hyper::Result::Ok(body.collect().await?.trailers().cloned().unwrap_or(head.headers))
+    };
+    let said = called.await.map_err(io::Error::other)?;
+    if said.get("grpc-status").is_some_and(|status| status == "0") {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!("{said:?}")))
+    }
+}

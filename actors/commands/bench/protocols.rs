@@ -1,0 +1,105 @@
+//! `bench ingest --protocol`: the same records through each protocol, each time into a new cluster, beside Loki's push in protobuf.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use millpond::config::ListenerProtocol;
+use millpond_actors::board::Standing;
+use millpond_actors::client::dialect::{Dialect, Sample};
+use millpond_actors::client::http::Client;
+use millpond_actors::client::input::Line;
+use millpond_actors::client::local::{LocalCluster, Plan};
+use millpond_actors::client::ports::Ports;
+
+use super::super::now;
+use super::super::whole::get;
+use super::ingest::{Args, PUSH_BYTES, bar};
+use super::rest::{Held, quiet};
+use super::{ATTEMPT, READY_WITHIN, Report, Scratch, lines};
+
+/// Processor time of a protocol over that of Loki's push.
+const COST_AT_MOST: f64 = 1.3;
+/// Between two looks at the heads.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The lines, repeated to so many bytes, as the records of requests. Each has a time, a service and a text.
+fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
+    let (mut rows, mut time) = (lines.iter().cycle(), now() / 1_000 * 1_000);
+    let request = |_| {
+        let (mut samples, mut filled) = (Vec::new(), 0);
+        while filled < PUSH_BYTES
+            && let Some(line) = rows.next()
+        {
+            let is_word = |value: &str| !value.contains([' ', '"', '\\']);
+            let service = line.labels.iter().find(|(name, value)| name.starts_with("service") && is_word(value));
+            samples.push(Sample {
+                time,
+                service: service.map_or("bench", |(_, value)| value),
+                text: &line.text,
+                fields: Vec::new(),
+            });
+            (time, filled) = (time + 1_000, filled + line.text.len().max(1));
+        }
+        samples.sort_by_key(|sample| sample.service);
+        samples
+    };
+    (0..bytes.div_ceil(PUSH_BYTES as u64)).map(request).collect()
+}
+
+/// Processor time of all nodes until everything is sealed.
+async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Result<Duration> {
+    let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
+    let (scratch, client) = (Scratch::make(&args.common)?, Client::new(ATTEMPT));
+    let executable = std::env::current_exe().context("finding this executable")?;
+    let mut cluster =
+        LocalCluster::prepare(&Plan { nodes: args.nodes, ..Plan::three(executable, scratch.0.join("cluster")) })?;
+    let ports = Ports::of(&cluster);
+    let listeners = ports.listener(ListenerProtocol::Syslog) + &ports.listener(ListenerProtocol::Forward);
+    cluster.set_settings(&format!("limits.head_age_max = \"5s\"\n{listeners}"))?;
+    cluster.start_all(&client, READY_WITHIN).await?;
+    let (before, nodes, bar) = (cluster.cpu()?, cluster.nodes.len(), bar(args.bytes));
+    let sent = stream::iter(bodies).enumerate().map(|(at, body)| ports.send(&client, dialect, at % nodes + 1, body));
+    let () = sent.buffer_unordered(args.writers.max(1)).map_ok(|()| bar.inc(PUSH_BYTES as u64)).try_collect().await?;
+    bar.finish_and_clear();
+    let (mut ends, began) = (std::collections::BTreeMap::new(), tokio::time::Instant::now());
+    for url in cluster.urls() {
+        while Held::by(&client, &url).await?.head_bytes > 0 {
+            ensure!(began.elapsed() < READY_WITHIN, "{url} does not seal its heads");
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        let standings: Vec<Standing> = get(&client, &format!("{url}/api/v1/replicas")).await?;
+        ends.extend(
+            standings.iter().map(|standing| (standing.shard, standing.next_offset.0)).filter(|(_, end)| *end > 0),
+        );
+    }
+    let (stored, sent) = (ends.values().sum::<u64>(), requests.iter().map(Vec::len).sum::<usize>());
+    ensure!(stored == sent as u64, "{dialect:?}: {stored} of {sent} records are stored");
+    ensure!(quiet(&cluster).await?, "the nodes do not come to rest");
+    Ok(cluster.cpu()?.saturating_sub(before))
+}
+
+pub(super) async fn run(args: &Args, chosen: &[Dialect]) -> Result<Report> {
+    let (lines, what) = lines(&args.common)?;
+    let requests = requests(&lines, args.bytes);
+    let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
+    let title = format!("ingest by protocol, {} nodes, {} writers", args.nodes, args.writers);
+    let mut report =
+        Report::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
+    let chosen = if chosen.is_empty() { &Dialect::all()[1..] } else { chosen };
+    let mut costs = Vec::new();
+    for dialect in [&[Dialect::Loki], chosen, &[Dialect::Loki]].concat() {
+        costs.push(cost(args, dialect, &requests).await?.as_secs_f64() / gb);
+    }
+    let (first, last) = (costs[0], costs[costs.len() - 1]);
+    let baseline = first.midpoint(last);
+    for (dialect, cost) in chosen.iter().zip(&costs[1..]) {
+        report
+            .figure_over(&format!("processor time, {dialect:?}"), *cost, "s/GB", baseline)
+            .at_most(COST_AT_MOST * baseline);
+    }
+    report.figure("baseline: Loki's push in protobuf, before them", first, "s/GB");
+    report.figure("baseline: the same after them", last, "s/GB");
+    Ok(report)
+}

@@ -1,0 +1,90 @@
+//! Syslog and GELF over UDP. Datagrams are received while earlier ones are stored. Senders cannot be slowed down, so what finds no room
+//! is dropped and counted.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use futures_util::future::{Fuse, FusedFuture as _};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use millpond::limits;
+use millpond::protocol::{Framing, GelfDatagrams, syslog};
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, sleep};
+
+use super::relay::{Relay, Resent};
+use crate::site::memory::Charge;
+
+/// What a message takes beside its bytes.
+const OVERHEAD: usize = 64;
+/// Senders whose batches are stored at a time.
+const SENDERS_AT_ONCE: usize = 256;
+
+/// Messages that wait, by sender.
+struct Waiting {
+    messages: BTreeMap<IpAddr, Vec<Vec<u8>>>,
+    charge: Charge,
+}
+
+impl Waiting {
+    fn new(relay: &Relay) -> Self {
+        Self { messages: BTreeMap::new(), charge: relay.intake.gate.empty_charge() }
+    }
+
+    fn add(&mut self, relay: &Relay, from: IpAddr, message: Vec<u8>) {
+        if self.charge.bytes() < limits::DATAGRAMS_WAITING_BYTES as u64
+            && self.charge.grow((message.len() + OVERHEAD) as u64)
+        {
+            return self.messages.entry(from).or_default().push(message);
+        }
+        relay.intake.metrics.discarded("datagram_dropped", 1);
+        relay.complain(&"datagrams come faster than they are stored: use TCP");
+    }
+
+    async fn store(self, relay: &Relay) {
+        let of_sender = |(from, messages): (IpAddr, Vec<Vec<u8>>)| async move {
+            let relay = relay.of_host(from);
+            for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
+                // It was counted and logged, and nobody else can be told.
+                drop(relay.store(batch.concat().into(), Resent::Never).await);
+            }
+        };
+        stream::iter(self.messages).for_each_concurrent(SENDERS_AT_ONCE, of_sender).await;
+    }
+}
+
+/// Stores what comes until `closing` ends, and then what has come by then.
+pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Future<Output = ()>) {
+    let (mut datagram, mut chunks, began) =
+        (vec![0; limits::DATAGRAM_BYTES_MAX], GelfDatagrams::default(), Instant::now());
+    let (mut waiting, mut storing, mut closing) =
+        (Waiting::new(relay), std::pin::pin!(Fuse::terminated()), std::pin::pin!(closing));
+    loop {
+        if storing.is_terminated() && !waiting.messages.is_empty() {
+            storing.set(std::mem::replace(&mut waiting, Waiting::new(relay)).store(relay).fuse());
+        }
+        let received = tokio::select! {
+            () = &mut storing => continue,
+            () = &mut closing => break,
+            received = socket.recv_from(&mut datagram) => received,
+        };
+        let Ok((bytes, from)) = received.inspect_err(|error| relay.complain(error)) else {
+            sleep(limits::ACCEPT_RETRY).await;
+            continue;
+        };
+        let message = match &datagram[..bytes] {
+            [] => Ok(None),
+            datagram if relay.framing == Framing::Gelf => chunks.take(began.elapsed(), from.ip(), datagram),
+            datagram => Ok(Some(syslog::framed(datagram))),
+        };
+        if let Ok(Some(message)) = message.map_err(|error| relay.of_host(from.ip()).unreadable(error)) {
+            waiting.add(relay, from.ip(), message);
+        }
+        if let lost @ 1.. = chunks.lost() {
+            relay.intake.metrics.discarded("chunks_missing", lost);
+        }
+    }
+    if !storing.is_terminated() {
+        storing.await;
+    }
+    waiting.store(relay).await;
+}

@@ -1,0 +1,63 @@
+//! The handshake of Fluent forward: both sides prove that they know a shared key, and neither sends it.
+
+use std::{fmt, io};
+
+use aws_lc_rs::{constant_time, digest, rand};
+use millpond::limits;
+use millpond::protocol::forward::{Ping, helo, pong};
+use millpond::protocol::{Framer, Framing};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+
+use super::stream::say;
+
+/// What a node calls itself. Fluentd refuses a server that has its own host name.
+const HOST: &str = "millpond";
+
+/// A shared key. It is never shown.
+#[derive(Clone)]
+pub(super) struct SharedKey(String);
+
+impl fmt::Debug for SharedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedKey")
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl SharedKey {
+    pub(super) fn read(file: &str) -> io::Result<Self> {
+        let key = std::fs::read_to_string(file).map_err(|error| io::Error::other(format!("{file}: {error}")))?;
+        let key = Some(key.trim()).filter(|key| !key.is_empty());
+        key.map(|key| Self(key.to_owned())).ok_or_else(|| io::Error::other(format!("{file} holds no key")))
+    }
+
+    /// Greets a client, and fails where it does not know the key.
+    pub(super) async fn greet(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+        let mut nonce = [0; 16];
+        rand::fill(&mut nonce).map_err(io::Error::other)?;
+        let nonce = hex(&nonce);
+        say(stream, &helo(&nonce)).await?;
+        // Byte by byte, so that nothing of what follows is taken.
+        let (mut framer, mut message) = (Framer::new(Framing::Forward), Vec::new());
+        while message.len() < limits::HANDSHAKE_BYTES_MAX && framer.next(&message).map_err(io::Error::other)?.is_none()
+        {
+            message.push(stream.read_u8().await?);
+        }
+        let ping =
+            Ping::read(&message.into()).ok_or_else(|| io::Error::other("it sent no PING: give it the shared key"))?;
+        let proof = |host: &[u8]| {
+            hex(digest::digest(&digest::SHA512, &[&ping.salt, host, nonce.as_bytes(), self.0.as_bytes()].concat())
+                .as_ref())
+        };
+        if constant_time::verify_slices_are_equal(proof(&ping.host).as_bytes(), &ping.digest).is_ok() {
+            return say(stream, &pong(HOST, Ok(&proof(HOST.as_bytes())))).await;
+        }
+        let why = "the shared key is wrong";
+        tokio::time::sleep(limits::LOGIN_FAILED_WAIT).await;
+        say(stream, &pong(HOST, Err(why))).await?;
+        Err(io::Error::other(why))
+    }
+}

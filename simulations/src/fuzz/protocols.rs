@@ -1,0 +1,189 @@
+//! Bodies and streams of the protocols beside Loki's. One that is not damaged gives the records that were written into it. Of any other,
+//! what is accepted keeps the bounds and is stored as it was. A stream has the same messages however it is cut.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use millpond::protocol::{
+    Acceptance, BodyKind, Encoding, Framer, Framing, GelfDatagrams, Preset, decode, forward, inflate, syslog,
+};
+use millpond_actors::client::dialect::{Dialect, Sample};
+
+use super::pen::Pen;
+use super::push::{self, NOW};
+use super::{Note, Outcome};
+
+const ACCEPTANCE: Acceptance = Acceptance { now: NOW, latest: NOW, oldest: None };
+const TEXTS: &[&str] = &[
+    "GET / 200",
+    "",
+    "a\n\tat b",
+    "{\"level\":\"warn\"}",
+    "caf\u{e9} \u{1f600}",
+    "\"q\\\" ] [x]",
+    "a\0b",
+    " 12 <3>",
+    "-",
+];
+const WORDS: &[&[u8]] = &[
+    b"{",
+    b"}",
+    b"[",
+    b"]",
+    b"\"",
+    b":",
+    b",",
+    b"\\",
+    b"\\ud800",
+    b"null",
+    b"1e999",
+    b"\n",
+    b"\0",
+    b" ",
+    b"=",
+    b"<",
+    b">",
+    b"-",
+    b"\xff",
+    b"\xc3\xa9",
+    b"{\"a\":",
+    b"\x91",
+    b"\x81\xa1a",
+    b"\x81",
+    b"\xdd\xff\xff\xff\xff",
+    b"\xc0",
+    b"\x2a\x02\x0a\x00",
+    b"\xef\xbb\xbf",
+    b"12 <",
+    b"\"\":1,",
+    b"{\"arrayValue\":{\"values\":[",
+];
+
+/// Bodies with what `Dialect` does not write.
+const RICH: &[(BodyKind, &[u8])] = &[
+    (BodyKind::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
+    (BodyKind::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
+    (BodyKind::Bulk, b"{\"create\":{\"_index\":\"a-2023.11.14\",\"_id\":1}}\n{\"msg\":\"x\",\"host\":{\"name\":\"h\"}}\n{\"delete\":{}}\n{\"update\":{\"_id\":\"2\"}}\n{\"doc\":{\"a\":{\"b\":[1]}},\"doc_as_upsert\":true}\n"),
+    (BodyKind::Splunk, br#"{"event":{"line":"x","a":{"b":1}},"time":"1.7E9","host":"h","fields":[1]} {"event":7,"index":"i"}"#),
+    (BodyKind::Datadog, br#"{"message":"x","status":"notice","ddtags":"a:b,a:c,d,:e","hostname":"h","u":{"v":null}}"#),
+    (BodyKind::Gelf, br#"{"short_message":"x","full_message":"y","level":3,"_level":1,"_":2,"facility":"f","host":"h"}"#),
+    (BodyKind::Journal, b"__CURSOR=s\n_HOSTNAME=h\n_COMM=c\nPRIORITY=3\nMESSAGE\n\x03\0\0\0\0\0\0\0a\n\xff\n\nA=1\n"),
+    (BodyKind::Syslog, b"<38>Nov  4 20:00:00 h sshd[9]: x\n<189>52: r1: *Nov 14 2023 20:00:00.1 UTC: %A-5-B: y\0<1>2023-11-14T20:00:00+01:00 am a: z\r\n<1>1 - h a 1 2 [a b=\"c\\]\"][d b=\"\"] x\n"),
+    (BodyKind::Forward, b"\x94\xa1t\xce\x65\0\0\0\x82\xa3log\xa1x\xa1k\x81\x01\x93\xca\x3f\xc0\0\0\xd0\xff\xd4\x01\x02\x81\xa5chunk\xa1c\xc0\x92\xa1t\x91\x92\x92\xd7\0\x65\0\0\0\0\0\0\x01\x80\x80\x96\xa4PING\xa1h\xa1s\xa1d\xa0\xa0"),
+];
+
+fn samples(pen: &mut Pen) -> Vec<Sample<'static>> {
+    let count = 1 + pen.below(5);
+    let sample = |at: i64| {
+        let fields = ["a", "b", "c"].into_iter().take(pen.below(4)).map(|name| (name, pen.pick(TEXTS))).collect();
+        Sample { time: NOW + at * 1_001_000, service: pen.pick(&["api", "db-1"]), text: pen.pick(TEXTS), fields }
+    };
+    (0..).take(count).map(sample).collect()
+}
+
+fn as_written(kind: BodyKind, body: &Bytes, samples: &[Sample<'_>]) -> Result<(), String> {
+    let intake =
+        decode(kind, body, &ACCEPTANCE, &Preset::default(), &mut |_| true).map_err(|error| error.to_string())?;
+    let is_there = |sample: &Sample<'_>| {
+        let streams = intake.streams.iter().filter(|stream| stream.labels.get("service_name") == Some(sample.service));
+        streams.flat_map(|stream| &stream.records).any(|record| {
+            let has = |(name, value): &(&str, &str)| record.metadata.contains(&((*name).into(), (*value).into()));
+            record.timestamp == sample.time && record.line.as_str() == sample.text && sample.fields.iter().all(has)
+        })
+    };
+    if intake.accepted == samples.len() && samples.iter().all(is_there) {
+        Ok(())
+    } else {
+        Err(format!("{samples:?} are read as {intake:?}"))
+    }
+}
+
+/// Where messages end when a stream comes in pieces of this size, and whether it cannot be followed behind them.
+fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
+    let (mut framer, mut ends, mut at, mut come) = (Framer::new(framing), Vec::new(), 0, 0);
+    loop {
+        match framer.next(&stream[at..come]) {
+            Ok(Some(length)) => {
+                at += length;
+                ends.push(at);
+            }
+            Ok(None) if come < stream.len() => come = stream.len().min(come + piece),
+            other => return (ends, other.is_err()),
+        }
+    }
+}
+
+fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String> {
+    let (cut, whole) = (ends(framing, body, 1 + pen.below(40)), ends(framing, body, body.len()));
+    if cut != whole {
+        return Err(format!("its messages end at {whole:?}, and in pieces at {cut:?}"));
+    }
+    match framing {
+        Framing::Syslog => {
+            let framed = syslog::framed(body);
+            (ends(framing, &framed, framed.len()).0 == [framed.len()])
+                .then_some(())
+                .ok_or("as a datagram it is not one message")?;
+        }
+        Framing::Gelf => as_chunks(pen, body)?,
+        Framing::Forward => {
+            for start in [0].into_iter().chain(whole.0).take(8) {
+                drop((forward::handling(&body[start..]), forward::Ping::read(&body.slice(start..))));
+            }
+        }
+        Framing::Journal => {}
+    }
+    Ok(())
+}
+
+/// Chunks in any order give what one datagram gives, whatever another sender sends between them.
+fn as_chunks(pen: &mut Pen, body: &[u8]) -> Result<(), String> {
+    let (mut datagrams, from, other) =
+        (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+    let mut chunks: Vec<(u8, &[u8])> = (0..).zip(body.chunks(body.len() / (1 + pen.below(5)) + 1)).collect();
+    let (count, mut joined) = (u8::try_from(chunks.len()).expect("a few"), Ok(None));
+    while !chunks.is_empty() {
+        let (number, data) = chunks.swap_remove(pen.below(chunks.len()));
+        let mut chunk = [&b"\x1e\x0f12345678"[..], &[number, count], data].concat();
+        joined = datagrams.take(Duration::ZERO, from, &chunk);
+        chunk.truncate(16);
+        pen.damage(&mut chunk, WORDS, &[b"\x1f\x8b"]);
+        drop(datagrams.take(Duration::ZERO, other, &chunk));
+    }
+    let is_same =
+        count == 0 || body.starts_with(b"\x1e\x0f") || joined == datagrams.take(Duration::from_secs(9), from, body);
+    if is_same { Ok(()) } else { Err(format!("its chunks give {joined:?}")) }
+}
+
+pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
+    let dialect = if dialect == Dialect::Otlp {
+        [dialect, Dialect::OtlpJson, Dialect::OtlpJson, dialect, Dialect::OtlpGrpc][pen.below(5)]
+    } else {
+        dialect
+    };
+    let (mut kind, samples) = (dialect.kind(), samples(pen));
+    let written = dialect.encode(&samples);
+    let rich = RICH.iter().filter(|(of, _)| *of == kind).map(|(_, body)| *body);
+    let good: Vec<&[u8]> = rich.chain([&written[..]]).chain(corpus.iter().map(Vec::as_slice)).collect();
+    let (is_whole, mut body) = (pen.one_in(10), written.to_vec());
+    if !is_whole {
+        body = pen.pick(&good).to_vec();
+        pen.damage(&mut body, WORDS, &good);
+        let siblings = [(BodyKind::Bulk, BodyKind::Document), (BodyKind::Splunk, BodyKind::SplunkRaw)];
+        kind = siblings.iter().find(|(of, _)| *of == kind && pen.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
+    }
+    note.input(if is_whole { "whole" } else { "damaged" }, &body);
+    let Ok(body) = inflate(kind, Encoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
+    if is_whole {
+        as_written(kind, &body, &samples)?;
+    }
+    if let Some(framing) = [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal]
+        .into_iter()
+        .find(|framing| framing.kind() == kind)
+    {
+        as_stream(pen, framing, &body)?;
+    }
+    let labels = if pen.one_in(3) { vec!["a".to_owned(), "k.a".to_owned()] } else { Vec::new() };
+    push::read(kind, &body, &ACCEPTANCE, &Preset { labels, ..Preset::default() })
+}

@@ -1,0 +1,74 @@
+//! Writers that speak another protocol than Loki's or the native one. Their labels travel as fields, and the node is told which those are.
+
+use std::future::pending;
+
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use millpond::access::SINGLE_TENANT;
+use millpond::protocol::{Framing, Preset};
+use millpond_actors::client::dialect::{Dialect, SENT_UNDER, Sample};
+use millpond_actors::listeners::relay::Relay;
+use millpond_actors::listeners::stream;
+use tokio::io::join;
+
+use super::Made;
+use crate::client::{Answer, call};
+use crate::naive::Record;
+use crate::node::Node;
+
+const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
+
+/// Adds to a record what its protocol says of it.
+pub(super) fn complete(dialect: Dialect, record: &mut Record) {
+    let under =
+        [(Dialect::Elasticsearch, "index"), (Dialect::Forward, "tag")].into_iter().find(|(of, _)| *of == dialect);
+    record.labels.extend(under.map(|(_, name)| (name.to_owned(), SENT_UNDER.to_owned())));
+    if dialect == Dialect::Syslog {
+        record.metadata.retain(|(name, _)| name != "detected_level");
+        let said = [("facility", "user"), ("severity", "info"), ("detected_level", "info")];
+        record.metadata.extend(said.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+}
+
+pub(super) fn body(dialect: Dialect, made: &[Made]) -> Bytes {
+    let samples = made.iter().map(|Made { trace, record, .. }| {
+        let labels = LABELS.iter().map(|name| (*name, record.labels[*name].as_str()));
+        Sample {
+            time: record.timestamp,
+            service: "sim",
+            text: &record.line,
+            fields: labels.chain(trace.map(|trace| ("trace", trace))).collect(),
+        }
+    });
+    dialect.encode(&samples.collect::<Vec<_>>())
+}
+
+/// One attempt. A connection counts as answered when the node has ended it in peace, and for Fluent has acknowledged.
+pub(super) async fn send(dialect: Dialect, node: &Node, body: Bytes) -> Option<Answer> {
+    if let Some((path, media)) = dialect.route() {
+        let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
+        let mut answer = call(node, Method::POST, path, &headers, body).await?;
+        if answer.status.is_success() && memchr::memmem::find(&answer.body, b"timestamp").is_some() {
+            // These protocols answer a refused record with a success.
+            answer.status = StatusCode::BAD_REQUEST;
+        }
+        // A call of gRPC that failed has no message.
+        return (dialect != Dialect::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
+    }
+    let up = node.up()?;
+    let framing = if dialect == Dialect::Syslog { Framing::Syslog } else { Framing::Forward };
+    let preset = Preset { labels: LABELS.map(str::to_owned).into(), ..Preset::default() };
+    let (relay, mut acks) = (Relay::new(up.entrance.intake()?.clone(), framing, SINGLE_TENANT, preset), Vec::new());
+    let serving =
+        tokio::time::timeout(crate::client::PATIENCE, stream::serve(&relay, join(&body[..], &mut acks), pending()));
+    tokio::select! {
+        biased;
+        () = up.life.ended() => return None,
+        served = serving => served.ok()?.ok()?,
+    }
+    (framing == Framing::Syslog || !acks.is_empty()).then(|| Answer {
+        status: StatusCode::OK,
+        end: None,
+        body: acks.into(),
+    })
+}

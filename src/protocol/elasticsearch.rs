@@ -1,0 +1,166 @@
+//! Elasticsearch's bulk requests and single documents.
+//!
+//! ```text
+//! {"create": {"_index": "logs", "_id": "7"}}          an action, then its document on the next line
+//! {"@timestamp": "2026-12-21T20:00:00Z", "message": "text", "log": {"level": "warn"}}
+//! ```
+//!
+//! The index becomes a label, and the service where the document names none. With `create` an id is a key. With `index` id and document
+//! together are one: a record is never overwritten, so another version of it is a further record.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::document::Document;
+use super::gather::{Found, Gather};
+use super::{ProtocolError, RefusalReason};
+use crate::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
+use crate::record::Text;
+
+/// What an item asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Store a document unless its id is known.
+    Create,
+    /// Store a document.
+    Index,
+    /// Change a document; taken only as an upsert.
+    Update,
+    /// Remove a document; refused.
+    Delete,
+}
+
+impl Action {
+    /// As requests and answers write it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Index => "index",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        }
+    }
+
+    fn of(name: &Text) -> Option<Self> {
+        [Self::Create, Self::Index, Self::Update, Self::Delete]
+            .into_iter()
+            .find(|action| action.name() == name.as_str())
+    }
+}
+
+/// What became of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It shares the outcome of its request.
+    Accepted,
+    /// An earlier item had its key.
+    Known,
+    /// It is not stored.
+    Refused(RefusalReason),
+}
+
+/// One item of a request. Its texts hold on to no body.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// What it asks for.
+    pub action: Action,
+    /// Its index; empty where it names none.
+    pub index: Text,
+    /// The id that its client gave it.
+    pub id: Option<Text>,
+    /// What became of it.
+    pub fate: Fate,
+}
+
+impl Item {
+    fn new(action: Action, index: Option<Text>, id: Option<Text>) -> Result<Self, &'static str> {
+        if index.iter().chain(&id).any(|name| name.len() > BULK_NAME_BYTES_MAX) {
+            return Err("`_index` or `_id` is too long");
+        }
+        let own = |text: Text| Text::from(text.as_str());
+        let id = id.filter(|id| !id.is_empty()).map(own);
+        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, fate: Fate::Accepted })
+    }
+
+    fn read(line: &Bytes, gather: &Gather<'_>) -> Result<Self, &'static str> {
+        let members = Document::read(line).unwrap_or_default().0;
+        let named = members.iter().find_map(|(name, value)| Some((Action::of(name)?, value.members()?)));
+        let (action, mut about) = named.ok_or("an action such as {\"create\":{}} is expected")?;
+        Self::new(action, about.take_text("_index").or_else(|| gather.preset.get("index")), about.take_text("_id"))
+    }
+
+    fn found(&self, source: &Bytes, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
+        let document = match self.action {
+            Action::Create | Action::Index => Document::read(source)?,
+            Action::Update => upserted(Document::read(source)?).ok_or(RefusalReason::AppendOnly)?,
+            Action::Delete => return Err(RefusalReason::AppendOnly),
+        };
+        let mut found = document.found(None, &gather.moment);
+        let host = found.take("host.name");
+        found.label("host", host);
+        found.label("index", Some(self.index.clone()));
+        found.field("_id", self.id.clone());
+        found.service = Some(undated(&self.index));
+        Ok(found)
+    }
+
+    fn take(mut self, source: &Bytes, gather: &mut Gather<'_>) -> Result<Self, ProtocolError> {
+        let found = self.found(source, gather);
+        let refused = match &self.id {
+            None => gather.take(found)?,
+            Some(id) => {
+                let version = if self.action == Action::Create { 0 } else { xxh3_128(source) };
+                let key = format!("{}\n{}\n{}\n{version:x}", self.index.len(), self.index.as_str(), id.as_str());
+                gather.take_keyed(found, key)?
+            }
+        };
+        self.fate = refused.map_or(Fate::Accepted, Fate::Refused);
+        Ok(self)
+    }
+}
+
+fn upserted(mut update: Document) -> Option<Document> {
+    update.take_text("doc_as_upsert").filter(|flag| flag.as_bytes() == b"true")?;
+    update.take("doc")?.members()
+}
+
+/// `logs` of `logs-2026.12.21`: a service keeps its name from day to day.
+fn undated(index: &Text) -> Text {
+    let name = index.as_str();
+    let dated = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || ".-_".contains(letter)).len();
+    let end = name[dated..].find(['-', '_']).map(|at| dated + at).filter(|end| *end > 0 && name.len() - end > 5);
+    end.map_or_else(|| index.clone(), |end| Text::within(index.buffer(), &name[..end]))
+}
+
+pub(super) fn bulk(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
+    let mut start = if body.starts_with("\u{feff}".as_bytes()) { 3 } else { 0 };
+    let ends = memchr::memchr_iter(b'\n', body).chain([body.len()]);
+    let lines = ends.map(|end| body[std::mem::replace(&mut start, end + 1)..end].trim_ascii());
+    let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
+    let (mut items, mut last) = (Vec::<Item>::new(), &[][..]);
+    while let Some((number, line)) = lines.next() {
+        let wrong = |why: &str| ProtocolError::Json { what: format!("line {number}: {why}") };
+        // Most actions are the same as the one before.
+        let known = items.last().filter(|_| std::mem::replace(&mut last, line) == line).cloned();
+        let item = known.map_or_else(|| Item::read(&body.slice_ref(line), gather), Ok).map_err(wrong)?;
+        let source = match item.action {
+            Action::Delete => Bytes::new(),
+            Action::Create | Action::Index | Action::Update => {
+                body.slice_ref(lines.next().ok_or_else(|| wrong("no document follows the action"))?.1)
+            }
+        };
+        if items.len() == BULK_ITEMS_MAX {
+            return Err(ProtocolError::TooLarge { what: "items", bound: BULK_ITEMS_MAX });
+        }
+        items.push(item.take(&source, gather)?);
+    }
+    Ok(items)
+}
+
+/// A body that is one document. The preset has `action`, `index` and `id`.
+pub(super) fn single(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
+    let preset = gather.preset;
+    let action = preset.get("action").as_ref().and_then(Action::of).unwrap_or(Action::Index);
+    let item = Item::new(action, preset.get("index"), preset.get("id"));
+    Ok(vec![item.map_err(|why| ProtocolError::Json { what: why.to_owned() })?.take(body, gather)?])
+}

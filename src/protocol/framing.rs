@@ -1,0 +1,100 @@
+//! Where messages end in a stream. A framer is shown the same bytes again with more behind them, and goes on where it was.
+//!
+//! So a listener can hand whole messages to a decoder piece by piece, and holds no more than a batch and the message that it is in.
+
+use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
+use crate::limits::REQUEST_BYTES_MAX;
+
+/// The protocols that come as a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// A length before each message, or a line break or a zero byte behind it.
+    Syslog,
+    /// A zero byte behind each.
+    Gelf,
+    /// One value of MessagePack after the other.
+    Forward,
+    /// An empty line behind each.
+    Journal,
+}
+
+impl Framing {
+    /// What whole messages are as a body.
+    pub fn kind(self) -> BodyKind {
+        match self {
+            Self::Syslog => BodyKind::Syslog,
+            Self::Gelf => BodyKind::Gelf,
+            Self::Forward => BodyKind::Forward,
+            Self::Journal => BodyKind::Journal,
+        }
+    }
+}
+
+/// Finds the end of one message after the other.
+#[derive(Clone, Debug)]
+pub struct Framer {
+    framing: Framing,
+    /// Bytes of the message that were looked at.
+    seen: usize,
+    /// Where the field of a journal entry begins that is not whole yet.
+    field: usize,
+    /// Values of MessagePack that must still come.
+    open: u64,
+}
+
+impl Framer {
+    /// One at the start of a message.
+    pub fn new(framing: Framing) -> Self {
+        Self { framing, seen: 0, field: 0, open: 1 }
+    }
+
+    /// The length of the message that the bytes begin with; `None` until more of it has come.
+    ///
+    /// # Errors
+    /// The stream cannot be followed any further.
+    pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let length = match self.framing {
+            Framing::Syslog => match syslog::counted(bytes) {
+                Some(message) if message.end > REQUEST_BYTES_MAX => Some(message.end),
+                Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
+                None => self.find(bytes, b'\n', 0).map(|end| end + 1),
+            },
+            Framing::Gelf => self.find(bytes, 0, 0).map(|end| end + 1),
+            Framing::Forward => self.value(bytes)?,
+            Framing::Journal => self.entry(bytes)?,
+        };
+        if length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX {
+            return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
+        }
+        if length.is_some() {
+            *self = Self::new(self.framing);
+        }
+        Ok(length)
+    }
+
+    fn find(&mut self, bytes: &[u8], one: u8, other: u8) -> Option<usize> {
+        let found = memchr::memchr2(one, other, &bytes[self.seen..]).map(|at| self.seen + at);
+        self.seen = found.unwrap_or(bytes.len());
+        found
+    }
+
+    fn value(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        if !matches!(bytes.first(), None | Some(0x90..=0x9f | 0xdc | 0xdd | 0xc0)) {
+            let what = "a message is no list of MessagePack; JSON is not taken here".to_owned();
+            return Err(ProtocolError::Damaged { encoding: "Fluent forward", what });
+        }
+        Ok(msgpack::skip(bytes, &mut self.seen, &mut self.open).map(|()| self.seen))
+    }
+
+    fn entry(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        while let Some(end) = self.find(bytes, b'\n', b'\n') {
+            if end == self.field {
+                return Ok(Some(end + 1));
+            }
+            let Some(field) = journal::field(&bytes[self.field..], end - self.field)? else { break };
+            self.field += field.value.end + 1;
+            self.seen = self.field;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,140 @@
+//! Graylog's GELF: JSON objects, each ended by a zero byte in a stream. A datagram has one, perhaps compressed, or a chunk of one.
+//!
+//! ```text
+//! {"version": "1.1", "host": "web-1", "short_message": "text", "full_message": "more", "timestamp": 1797892855.68, "level": 4, "_a": 1}
+//! chunk = 0x1e 0x0f, id (8 bytes), number (1), count (1), data
+//! ```
+//!
+//! `host` becomes a label. Further fields lose their underscore.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::document::{Document, each_document};
+use super::gather::{Found, Gather};
+use super::{BodyKind, Encoding, ProtocolError, RefusalReason, inflate};
+use crate::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ_BYTES_MAX};
+use crate::record::Text;
+
+/// What a chunk takes beside its data.
+const CHUNK_OVERHEAD: usize = 512;
+
+fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
+    let has = |message: &Document, wanted: &[u8]| message.0.iter().any(|(name, _)| name.as_bytes() == wanted);
+    let text = ["short_message", "message", "full_message"].into_iter().find(|name| has(&message, name.as_bytes()));
+    let text = text.ok_or(RefusalReason::Missing("short_message"))?;
+    message.take("version");
+    let (time, host) = (message.take_time("timestamp", &gather.moment), message.take_text("host"));
+    let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
+    let mut found = Found { time, service: facility.map(|(_, value)| value.text.clone()), ..message.with_text(text) };
+    for fields in [&mut found.fields, &mut found.in_text] {
+        let has_level = fields.iter().any(|(name, _)| name.as_bytes() == b"level");
+        for (name, _) in fields {
+            if let Some(bare) =
+                name.as_str().strip_prefix('_').filter(|bare| !(bare.is_empty() || has_level && *bare == "level"))
+            {
+                *name = Text::within(name.buffer(), bare);
+            }
+        }
+    }
+    found.label("host", host.or_else(|| gather.preset.get("host")));
+    Ok(found)
+}
+
+pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let mut take =
+        |message: Result<Document, _>| gather.take(message.and_then(|message| found(message, gather))).map(drop);
+    if memchr::memchr(0, body).is_none() {
+        return each_document(body, take);
+    }
+    let mut start = 0;
+    for end in memchr::memchr_iter(0, body).chain([body.len()]) {
+        let message = body.slice(std::mem::replace(&mut start, end + 1)..end);
+        if !message.trim_ascii().is_empty() {
+            take(Document::read(&message))?;
+        }
+    }
+    Ok(())
+}
+
+type MessageId = (IpAddr, [u8; 8]);
+
+#[derive(Debug)]
+struct Begun {
+    since: Duration,
+    chunks: BTreeMap<u8, Bytes>,
+}
+
+/// Makes messages of the datagrams of one listener.
+#[derive(Debug, Default)]
+pub struct GelfDatagrams {
+    begun: BTreeMap<MessageId, Begun>,
+    by_age: std::collections::BTreeSet<(Duration, MessageId)>,
+    bytes: usize,
+    lost: u64,
+}
+
+impl GelfDatagrams {
+    /// The message that a datagram is or completes, as it would stand in a stream.
+    ///
+    /// # Errors
+    /// The datagram is damaged, or inflates to more than a record may be.
+    pub fn take(&mut self, now: Duration, from: IpAddr, datagram: &[u8]) -> Result<Option<Vec<u8>>, ProtocolError> {
+        while let Some(&(since, id)) = self.by_age.first()
+            && (since + GELF_CHUNKS_WITHIN < now || self.bytes > GELF_CHUNKS_BYTES)
+        {
+            self.end(id);
+            self.lost += 1;
+        }
+        let whole = match datagram.strip_prefix(b"\x1e\x0f") {
+            Some(chunk) => self.join(now, from, chunk)?,
+            None => Some(datagram.to_vec()),
+        };
+        let Some(whole) = whole else { return Ok(None) };
+        let encoding = match whole[..] {
+            [0x1f, 0x8b, ..] => Encoding::Gzip,
+            [0x78, ..] => Encoding::Deflate,
+            _ => Encoding::Identity,
+        };
+        let mut left = READ_BYTES_MAX;
+        let mut room = |more| left.checked_sub(more).map(|rest| left = rest).is_some();
+        match inflate(BodyKind::Gelf, encoding, whole.into(), &mut room) {
+            Err(ProtocolError::NoRoom) => {
+                Err(ProtocolError::TooLarge { what: "bytes in a message", bound: READ_BYTES_MAX })
+            }
+            inflated => Ok(Some([&inflated?[..], b"\0"].concat())),
+        }
+    }
+
+    /// How many messages were given up since the last call, because chunks of them did not come in time.
+    pub fn lost(&mut self) -> u64 {
+        std::mem::take(&mut self.lost)
+    }
+
+    fn join(&mut self, now: Duration, from: IpAddr, chunk: &[u8]) -> Result<Option<Vec<u8>>, ProtocolError> {
+        let head = chunk
+            .split_first_chunk::<10>()
+            .filter(|([.., number, count], _)| number < count && *count <= GELF_CHUNKS_MAX);
+        let Some((&[id @ .., number, count], data)) = head else {
+            return Err(ProtocolError::Damaged { encoding: "GELF", what: "the head of a chunk is wrong".to_owned() });
+        };
+        let id = (from, id);
+        let begun = self.begun.entry(id).or_insert_with(|| Begun { since: now, chunks: BTreeMap::new() });
+        self.by_age.insert((begun.since, id));
+        begun.chunks.entry(number).or_insert_with(|| {
+            self.bytes += data.len() + CHUNK_OVERHEAD;
+            Bytes::copy_from_slice(data)
+        });
+        Ok(begun.chunks.keys().copied().eq(0..count).then(|| self.end(id).concat()))
+    }
+
+    fn end(&mut self, id: MessageId) -> Vec<Bytes> {
+        let Some(Begun { since, chunks }) = self.begun.remove(&id) else { return Vec::new() };
+        self.by_age.remove(&(since, id));
+        self.bytes -= chunks.values().map(|data| data.len() + CHUNK_OVERHEAD).sum::<usize>();
+        chunks.into_values().collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! The export format of journald, as `systemd-journal-upload` sends it.
+//!
+//! ```text
+//! entry = field* "\n"
+//! field = NAME "=" text "\n"  |  NAME "\n" length (u64, little-endian) bytes "\n"
+//! ```
+//!
+//! `MESSAGE` is the text, `_HOSTNAME` the label `host`. The service is the identifier, the unit or the command. What tells the place
+//! of an entry in its journal file is left out: the names that begin with two underscores.
+
+use bytes::Bytes;
+
+use super::document::Document;
+use super::gather::{Found, Gather};
+use super::{ProtocolError, judge};
+use crate::limits::REQUEST_BYTES_MAX;
+use crate::reader::json::Any;
+
+const SERVICE: [&str; 4] = ["CONTAINER_NAME", "SYSLOG_IDENTIFIER", "_SYSTEMD_UNIT", "_COMM"];
+
+fn damaged(what: &str) -> ProtocolError {
+    ProtocolError::Damaged { encoding: "journal export", what: what.to_owned() }
+}
+
+/// Where the parts of a field are. A line break follows its value.
+pub(super) struct Field {
+    name: usize,
+    pub(super) value: std::ops::Range<usize>,
+}
+
+/// The field that these bytes begin with, whose first line has so many bytes; `None` where it goes on behind them.
+pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<Field>, ProtocolError> {
+    let name = bytes[..line].iter().take(256).take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
+    match bytes[name] {
+        b'=' if name > 0 => return Ok(Some(Field { name, value: name + 1..line })),
+        b'\n' => {}
+        _ => return Err(damaged("a line is no NAME=value")),
+    }
+    let Some(length) = bytes[line + 1..].first_chunk() else { return Ok(None) };
+    let length = usize::try_from(u64::from_le_bytes(*length)).ok().filter(|length| *length <= REQUEST_BYTES_MAX);
+    let end =
+        line + 9 + length.ok_or(ProtocolError::TooLarge { what: "bytes in a field", bound: REQUEST_BYTES_MAX })?;
+    match bytes.get(end) {
+        Some(b'\n') => Ok(Some(Field { name, value: line + 9..end })),
+        Some(_) => Err(damaged("a binary field is longer than it says")),
+        None => Ok(None),
+    }
+}
+
+fn found(mut entry: Document) -> Found {
+    let micros = entry.take_text("__REALTIME_TIMESTAMP").and_then(|micros| micros.as_str().parse::<i64>().ok());
+    entry.0.retain(|(name, _)| !name.as_bytes().starts_with(b"__"));
+    let host = entry.take_text("_HOSTNAME");
+    let named = SERVICE.iter().find_map(|wanted| entry.0.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes()));
+    let service = named.map(|(_, value)| value.text.clone());
+    let mut found =
+        Found { time: micros.map(|micros| micros.saturating_mul(1_000)), service, ..entry.with_text("MESSAGE") };
+    found.label("host", host);
+    found
+}
+
+pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let (mut at, mut entry) = (0, Document::default());
+    while at <= body.len() {
+        if body.get(at).is_none_or(|byte| *byte == b'\n') {
+            if !entry.0.is_empty() {
+                gather.take(std::mem::take(&mut entry).bounded().map(found))?;
+            }
+            at += 1;
+            continue;
+        }
+        let read = memchr::memchr(b'\n', &body[at..]).map_or(Ok(None), |line| field(&body[at..], line))?;
+        let Field { name, value } = read.ok_or_else(|| damaged("it ends within a field"))?;
+        let text = judge::text(body, at + value.start..at + value.end);
+        entry.push(judge::text(body, at..at + name), Some(Any::string(text)));
+        at += value.end + 1;
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! The streams of a body whose records each bring their own labels.
+
+use std::collections::BTreeMap;
+
+use super::judge::{self, Judge, SERVICE_LABELS, SERVICE_NAME};
+use super::{Intake, ProtocolError, RefusalReason};
+use crate::label::Labels;
+use crate::record::{StreamRecords, Text};
+
+/// The streams of the body in the order they came up.
+#[derive(Default)]
+pub(super) struct Streams {
+    pub(super) list: Vec<StreamRecords>,
+    /// By the labels as they were sent, each string ended by 0xff.
+    known: BTreeMap<Box<[u8]>, usize>,
+    /// The labels of the last record in that form, and those of the one before.
+    sent: Vec<u8>,
+    sent_before: Vec<u8>,
+    /// The stream of the last record.
+    last: Option<usize>,
+}
+
+impl Streams {
+    /// The stream of these labels, opened where it is new. Labels are judged once for all lines that send the same.
+    pub(super) fn find(
+        &mut self,
+        judge: &mut Judge<'_>,
+        labels: &[(Text, Text)],
+        service: Option<&Text>,
+    ) -> Result<Result<usize, RefusalReason>, ProtocolError> {
+        let is_named = || labels.iter().any(|(name, _)| SERVICE_LABELS.contains(&name.as_str()));
+        let service = service.filter(|_| !is_named()).map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
+        std::mem::swap(&mut self.sent, &mut self.sent_before);
+        self.sent.clear();
+        for text in labels.iter().chain(&service).flat_map(|(name, value)| [name, value]) {
+            self.sent.extend_from_slice(text.as_bytes());
+            self.sent.push(0xff);
+        }
+        self.last =
+            self.last.filter(|_| self.sent == self.sent_before).or_else(|| self.known.get(&*self.sent).copied());
+        if let Some(stream) = self.last {
+            return Ok(Ok(stream));
+        }
+        let labels = match judge_labels(labels, service) {
+            Ok(labels) => labels,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        judge.stream()?;
+        let stream = self.list.len();
+        self.list.push(StreamRecords { labels, records: Vec::new() });
+        self.known.insert(self.sent.clone().into(), stream);
+        self.last = Some(stream);
+        Ok(Ok(stream))
+    }
+
+    /// All records have come.
+    pub(super) fn close(self, mut judge: Judge<'_>) -> Intake {
+        for (number, stream) in (1..).zip(self.list) {
+            judge.close(number, Ok(stream.labels), stream.records);
+        }
+        judge.finish()
+    }
+}
+
+/// A service from a field does not count as a label, nor where there are as many as there may be.
+fn judge_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RefusalReason> {
+    let labels = judge::labels(labels)?;
+    match &service {
+        Some((_, value)) => {
+            let named = |(name, label)| (name, if name == SERVICE_NAME { value.as_str() } else { label });
+            Ok(Labels::new(labels.iter().map(named)))
+        }
+        None => Ok(labels),
+    }
+}

@@ -1,0 +1,275 @@
+//! Syslog: RFC 5424, RFC 3164 and what daemons and devices make of it, framed in both ways of RFC 6587.
+//!
+//! ```text
+//! <165>1 2026-12-21T20:00:00.1Z web-1 app 900 ID7 [origin@1 ip="10.0.0.1"] text
+//! <38>Dec 21 20:00:00 web-1 sshd[900]: text          also with a year, in RFC 3339, and without time, host or tag
+//! <189>52: *Dec 21 20:00:00.123 UTC: %SYS-5-CONFIG_I: text
+//! ```
+//!
+//! The host becomes a label, the application the service. A sender hears of no refusal. So what is not understood stays in the text, and
+//! a text that is too long is cut; the field `syslog_error` says so.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::gather::{Found, Gather, Pairs};
+use super::level::Level;
+use super::{Framer, Framing, ProtocolError};
+use crate::limits::{
+    LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, TIMESTAMP_AHEAD_MAX,
+};
+use crate::reader::json::within;
+use crate::reader::{SEVERITIES, line_text};
+use crate::record::Text;
+use crate::time::Moment;
+
+const FACILITIES: [&str; 24] = [
+    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
+    "audit", "alert", "clock", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
+];
+/// The longest word of a header: RFC 5424 allows so much for a host.
+const WORD_BYTES_MAX: usize = 255;
+/// `Dec 21 20:00:00`
+const OLD_TIME_BYTES: usize = 15;
+const DAY: i64 = 86_400 * 1_000_000_000;
+
+/// Where the message is, if these bytes begin with its length. Other lines may begin with a number too, but no `<` follows it there.
+pub(super) fn counted(bytes: &[u8]) -> Option<Range<usize>> {
+    let digits = bytes.iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
+    let length = bytes[digits..]
+        .starts_with(b" <")
+        .then(|| std::str::from_utf8(&bytes[..digits]).ok()?.parse::<usize>().ok())??;
+    Some(digits + 1..digits + 1 + length)
+}
+
+/// A datagram as it would stand in a stream. One without a priority gets that of RFC 3164 for such a message.
+pub fn framed(datagram: &[u8]) -> Vec<u8> {
+    let message = counted(datagram)
+        .filter(|message| message.end == datagram.len())
+        .map_or(datagram, |message| &datagram[message]);
+    let priority = if message.starts_with(b"<") { "" } else { "<13>" };
+    [format!("{} {priority}", priority.len() + message.len()).as_bytes(), message].concat()
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// A word of a header, and what follows its blank.
+fn word(text: &str) -> Option<(&str, &str)> {
+    let end = text.bytes().take(WORD_BYTES_MAX + 1).take_while(|byte| *byte != b' ').count();
+    (1..=WORD_BYTES_MAX).contains(&end).then(|| (&text[..end], text.get(end + 1..).unwrap_or_default()))
+}
+
+/// `sshd[900]: text` as application, process and text.
+fn tag(text: &str) -> Option<(&str, Option<&str>, &str)> {
+    let (word, rest) = word(text)?;
+    let bare = word.strip_suffix(':');
+    let (name, process) = match bare.unwrap_or(word).strip_suffix(']').and_then(|open| open.split_once('[')) {
+        Some((name, process)) => (name, Some(process)),
+        None => (bare?, None),
+    };
+    let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./@()+".contains(&byte));
+    (is_name && name.bytes().any(|byte| byte.is_ascii_alphabetic())).then_some((name, process, rest))
+}
+
+/// A value up to its closing quote, and what follows that.
+fn quoted(text: &str) -> Option<(String, &str)> {
+    let (mut value, mut rest) = (String::new(), text);
+    loop {
+        let (before, at) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
+        value.push_str(before);
+        if let Some(after) = at.strip_prefix('"') {
+            return Some((value, after));
+        }
+        // A backslash before any other letter is itself.
+        let escapes = usize::from(at[1..].starts_with(['"', '\\', ']']));
+        value.push_str(&at[escapes..=escapes]);
+        rest = &at[escapes + 1..];
+    }
+}
+
+/// One message while it is read.
+struct Message<'m> {
+    whole: &'m Text,
+    moment: Moment,
+    host: Option<&'m str>,
+    found: Found,
+}
+
+impl<'m> Message<'m> {
+    fn part(&self, part: Option<&str>) -> Option<Text> {
+        part.filter(|part| *part != "-").map(|part| within(self.whole.buffer(), part))
+    }
+
+    fn field(&mut self, name: &'static str, part: Option<&str>) {
+        self.found.field(name, self.part(part));
+    }
+
+    fn flag(&mut self, what: &'static str) {
+        self.found.field("syslog_error", Some(Text::from_static(what)));
+    }
+
+    /// A time that is not understood, or of a clock that is ahead, stays as a field.
+    fn time(&mut self, time: Option<i64>, written: &str) {
+        let latest = self.moment.now.saturating_add(TIMESTAMP_AHEAD_MAX.as_secs().cast_signed() * 1_000_000_000);
+        self.found.time = time.filter(|time| *time <= latest);
+        if self.found.time.is_none() {
+            self.field("timestamp", Some(written));
+        }
+    }
+
+    fn priority(&mut self, text: &'m str) -> Option<&'m str> {
+        let (digits, rest) = text.strip_prefix('<')?.split_once('>').filter(|(digits, _)| is_number(digits))?;
+        let priority: u8 = digits.parse().ok()?;
+        self.found.field("facility", Some(Text::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
+        self.found.field("severity", Some(Text::from_static(SEVERITIES[usize::from(priority & 7)])));
+        self.found.level = Some(Level::of_severity(priority & 7));
+        Some(rest)
+    }
+
+    /// Reads a header of RFC 5424 and gives the text.
+    fn modern(&mut self, text: &'m str) -> Option<&'m str> {
+        let (mut words, mut rest) = ([""; 5], text.strip_prefix("1 ")?);
+        for place in &mut words {
+            (*place, rest) = word(rest)?;
+        }
+        let [written, host, application, process, id] = words;
+        let time = self.moment.read(written).filter(|_| written.len() > 9);
+        // Without either, it is a text that begins with a 1.
+        (time.is_some() || written == "-").then(|| self.time(time, written))?;
+        self.host = Some(host);
+        self.found.label("service_name", self.part(Some(application)));
+        self.field("procid", Some(process));
+        self.field("msgid", Some(id));
+        match self.structured(rest) {
+            Some((fields, text)) => {
+                self.found.fields.extend(fields);
+                rest = text;
+            }
+            None if rest.starts_with('[') => self.flag("the structured data is left in the text"),
+            None => {}
+        }
+        Some(rest.trim_start_matches('\u{feff}'))
+    }
+
+    /// The parameters of all elements, and the text. A name that is taken gets the id of its element before it.
+    fn structured(&self, text: &'m str) -> Option<(Pairs, &'m str)> {
+        let (mut fields, mut rest) = (Pairs::new(), text.strip_prefix('-').unwrap_or(text));
+        while let Some(element) = rest.strip_prefix('[') {
+            let id;
+            (id, rest) = element.split_at(element.find([' ', ']'])?);
+            // `[INFO] text` of a sender that leaves the structured data out.
+            rest.starts_with(' ').then_some(())?;
+            while let Some(parameter) = rest.strip_prefix(' ') {
+                let (name, after) =
+                    parameter.split_once('=').filter(|(name, _)| !name.is_empty() && !name.contains([' ', ']']))?;
+                let value;
+                (value, rest) = quoted(after.strip_prefix('"')?)?;
+                let is_taken =
+                    fields.iter().chain(&self.found.fields).any(|(has, _)| has.as_bytes() == name.as_bytes());
+                let name = if is_taken { format!("{id}.{name}").into() } else { within(self.whole.buffer(), name) };
+                (name.len() < LABEL_NAME_BYTES_MAX / 8 && fields.len() < METADATA_FIELDS_MAX - 8).then_some(())?;
+                fields.push((name, value.into()));
+            }
+            rest = rest.strip_prefix(']')?;
+        }
+        let after = rest.strip_prefix(' ').or_else(|| rest.is_empty().then_some(rest))?;
+        (text.len() - rest.len() <= METADATA_BYTES_MAX / 2).then_some((fields, after))
+    }
+
+    /// The time that a text begins with, and its length. Zones lie ahead by less than a day.
+    fn old_time(&self, text: &str) -> Option<(i64, usize)> {
+        let moment = Moment { now: self.moment.now.saturating_add(DAY), ..self.moment };
+        let longest = moment.read_start(text.as_bytes());
+        let is_closed = |(_, length): &(i64, usize)| {
+            let (time, rest) = text.split_at(*length);
+            rest.starts_with(':')
+                || rest.starts_with(' ') && !time.rsplit(' ').next().unwrap_or(time).starts_with(char::is_alphabetic)
+        };
+        // A host may be called like a zone or a half of the day, so a time ends with a word only before a colon.
+        let exactly = |time: &str| moment.read_start(time.as_bytes()).filter(|(_, length)| *length == time.len());
+        let usual = || exactly(text.get(..OLD_TIME_BYTES).filter(|_| text[OLD_TIME_BYTES..].starts_with(' '))?);
+        longest.filter(is_closed).or_else(usual).or_else(|| exactly(word(text)?.0))
+    }
+
+    /// Reads a time, with the number of the message and the host that Cisco writes before it. Gives what follows.
+    fn old_header(&mut self, text: &'m str) -> Option<&'m str> {
+        let (mut rest, mut sequence, mut host) = (text, None, None);
+        loop {
+            let written = rest.trim_start_matches(['*', '.', ' ']);
+            if let Some((time, length)) = self.old_time(written) {
+                self.time(Some(time), &written[..length]);
+                self.field("sequence", sequence);
+                self.host = host;
+                return Some(&written[length..]);
+            }
+            let (before, after) = word(rest).filter(|_| host.is_none())?;
+            let before = before.strip_suffix(':').filter(|before| is_number(before) || sequence.is_some())?;
+            *if sequence.is_none() { &mut sequence } else { &mut host } = Some(before);
+            rest = after;
+        }
+    }
+
+    /// Reads what there is of a header of RFC 3164 and gives the text.
+    fn old(&mut self, text: &'m str) -> &'m str {
+        let timed = self.old_header(text);
+        let mut rest = timed.map_or(text, |rest| rest.trim_start_matches([':', ' ']));
+        let is_host = |name: &str| {
+            !name.ends_with(':') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
+        };
+        if timed.is_some_and(|rest| rest.starts_with(' '))
+            && let Some((host, after)) = word(rest).filter(|(host, after)| is_host(host) && !after.is_empty())
+        {
+            (self.host, rest) = (Some(host), after);
+        }
+        // Without a time, `Error: text` is more likely text than a tag.
+        let is_sure = |(name, process, _): &(&str, Option<&str>, &str)| {
+            timed.is_some() || process.is_some() || name.starts_with(char::is_lowercase)
+        };
+        let Some((application, process, rest)) = tag(rest).filter(is_sure) else { return rest };
+        self.found.label("service_name", self.part(Some(application)));
+        self.field("procid", process);
+        rest
+    }
+}
+
+fn found(whole: &Text, gather: &Gather<'_>) -> Found {
+    let found = Found { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..Found::default() };
+    let (mut message, line) = (Message { whole, moment: gather.moment, host: None, found }, whole.as_str());
+    let text = match message.priority(line) {
+        Some(rest) => message.modern(rest).unwrap_or_else(|| message.old(rest)),
+        None => {
+            message.flag("it has no priority");
+            line
+        }
+    };
+    if text.len() > LINE_BYTES_MAX {
+        message.flag("the text was cut");
+    }
+    let host = message.part(message.host).or_else(|| gather.preset.get("host"));
+    message.found.label("host", host);
+    Found { text: within(whole.buffer(), &text[..text.floor_char_boundary(LINE_BYTES_MAX)]), ..message.found }
+}
+
+/// The last message may lack its end.
+pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
+    while !rest.is_empty() {
+        let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), counted(rest));
+        let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
+        let message = message.strip_suffix(b"\0").unwrap_or(message);
+        let text = line_text(&body.slice_ref(message.strip_suffix(b"\n").unwrap_or(message)));
+        if !text.is_empty() {
+            let mut found = found(&text, gather);
+            found.field(
+                "syslog_error",
+                count.filter(|message| message.end > frame).map(|_| Text::from_static("it broke off")),
+            );
+            gather.take(Ok(found))?;
+        }
+        rest = &rest[frame..];
+    }
+    Ok(())
+}

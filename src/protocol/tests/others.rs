@@ -1,0 +1,107 @@
+//! The protocols beside Loki's: what needs a fixed clock or a large body. `tests/golden/protocols` has their ordinary requests.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::{NOW, decode};
+use crate::limits::{BULK_ITEMS_MAX, GELF_CHUNKS_BYTES, LINE_BYTES_MAX};
+use crate::protocol::{BodyKind, Framer, Framing, GelfDatagrams, Verdict};
+use crate::record::Record;
+
+const HOUR: i64 = 3_600_000_000_000;
+
+/// The labels and the only record of a body.
+fn only(kind: BodyKind, body: impl Into<Vec<u8>>) -> (String, Record) {
+    let intake = decode(kind, body).unwrap();
+    assert_eq!((intake.accepted, intake.refusals.total()), (1, 0), "{}", intake.refusals);
+    (intake.streams[0].labels.to_string(), intake.streams[0].records[0].clone())
+}
+
+fn has(record: &Record, name: &str, value: &str) -> bool {
+    record.metadata.contains(&(name.into(), value.into()))
+}
+
+#[test]
+fn an_old_syslog_time_is_of_the_last_twelve_months_whatever_its_host_is_called() {
+    for host in ["web-1", "pm", "UTC", "10.0.0.1", "2001:db8::1", "CET-1"] {
+        for (time, hours_ago) in [("Nov 18 23:00:00", 1), ("Nov  9 00:00:00", 240), ("Dec 19 00:00:00", 335 * 24)] {
+            let (labels, record) = only(BodyKind::Syslog, format!("<38>{time} {host} sshd[9]: text"));
+            assert_eq!(labels, format!("{{host=\"{host}\", service_name=\"sshd\"}}"));
+            assert_eq!((record.line.as_str(), record.timestamp), ("text", NOW - hours_ago * HOUR), "{time} {host}");
+        }
+    }
+    let (labels, ahead) = only(BodyKind::Syslog, "<38>Nov 19 09:00:00 sshd: text");
+    assert_eq!((labels.as_str(), ahead.timestamp), ("{service_name=\"sshd\"}", NOW));
+    assert!(has(&ahead, "timestamp", "Nov 19 09:00:00"));
+}
+
+#[test]
+fn a_syslog_text_that_is_too_long_is_cut_and_says_so() {
+    let (_, record) = only(BodyKind::Syslog, format!("<38>x{}", "ü".repeat(LINE_BYTES_MAX)));
+    assert!(record.line.len() == LINE_BYTES_MAX - 1 && has(&record, "syslog_error", "the text was cut"));
+}
+
+#[test]
+fn a_document_with_more_than_fields_can_hold_loses_nothing() {
+    let many: String = (0..300).map(|at| format!("\"f{at}\":{at},")).collect();
+    for members in [many.clone(), format!("\"stack\":\"{}\",", "x".repeat(100_000))] {
+        let document = format!("{{{members}\"message\":\"text\",\"level\":\"warn\"}}");
+        let (_, record) = only(BodyKind::Document, document.clone());
+        assert!(record.line.as_str() == document && has(&record, "detected_level", "warn"));
+    }
+    let inner = format!("{{{many}\"last\":0}}");
+    assert!(has(&only(BodyKind::Document, format!("{{\"message\":\"text\",\"inner\":{inner}}}")).1, "inner", &inner));
+}
+
+#[test]
+fn a_small_body_that_would_become_a_large_one_is_refused() {
+    let attribute = format!(r#"{{"key":"k","value":{{"stringValue":"{}"}}}}"#, "x".repeat(60_000));
+    let records = ["{}"; 3_000].join(",");
+    let otlp = format!(
+        r#"{{"resourceLogs":[{{"resource":{{"attributes":[{attribute}]}},"scopeLogs":[{{"logRecords":[{records}]}}]}}]}}"#
+    );
+    assert_eq!(decode(BodyKind::OtlpJson, otlp).unwrap_err().verdict(), Verdict::TooLarge);
+    assert_eq!(
+        decode(BodyKind::Bulk, "{\"delete\":{}}\n".repeat(BULK_ITEMS_MAX + 1)).unwrap_err().verdict(),
+        Verdict::TooLarge
+    );
+    let nested = [&b"\x93\xa1t\x01\x81\xa1k"[..], &[0x91; 100_000], b"\x01"].concat();
+    assert_eq!(decode(BodyKind::Forward, nested).unwrap().refusals.total(), 1);
+}
+
+#[test]
+fn chunks_of_gelf_wait_for_a_while_and_within_a_bound() {
+    let (mut datagrams, from) = (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]));
+    let mut take = |seconds, id: u64, number, data: &[u8]| {
+        let chunk = [&b"\x1e\x0f"[..], &id.to_be_bytes(), &[number, 2], data].concat();
+        (datagrams.take(Duration::from_secs(seconds), from, &chunk).unwrap(), datagrams.lost())
+    };
+    assert_eq!([take(0, 1, 1, b"}"), take(0, 1, 1, b"}"), take(0, 2, 0, b"{")], [(None, 0), (None, 0), (None, 0)]);
+    assert_eq!(take(4, 1, 0, b"{"), (Some(b"{}\0".to_vec()), 0));
+    assert_eq!(take(6, 2, 1, b"}"), (None, 1));
+    let flood = 2 * GELF_CHUNKS_BYTES as u64 / 8_192;
+    assert!((0..flood).map(|id| take(6, 10 + id, 0, &[b' '; 8_192]).1).sum::<u64>() >= flood / 2);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 2_000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn arbitrary_bytes_are_refused_or_counted_rightly(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+        use BodyKind::{Bulk, Datadog, Document, Forward, Gelf, Journal, OtlpJson, OtlpProtobuf, Splunk, SplunkRaw, Syslog};
+        for kind in [OtlpProtobuf, OtlpJson, Bulk, Document, Splunk, SplunkRaw, Datadog, Gelf, Journal, Syslog, Forward] {
+            if let Ok(intake) = decode(kind, bytes.clone()) {
+                let records: usize = intake.streams.iter().map(|stream| stream.records.len()).sum();
+                prop_assert_eq!(records + intake.keyed.len(), intake.accepted);
+            }
+        }
+        for framing in [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal] {
+            if let Ok(Some(length)) = Framer::new(framing).next(&bytes) {
+                prop_assert!((1..=bytes.len()).contains(&length));
+            }
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! The protocols beside Loki's, against real nodes: what their senders hear, what is stored of them, and a leader's death among them.
+//!
+//! Each file below `tests/golden/protocols` has a request above a line `---`, and below it the answer and the records that were stored. A
+//! request begins with a method and a path, or with the protocol of a port. `\xHH` stands for a byte. Files whose names hold `secured`,
+//! `limited` or `alone` go to a node that asks for a token, of a tenant past its rate, or without its majority.
+//!
+//! With `GOLDEN=write` the answers are written anew: read the difference before you commit it.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
+
+mod harness;
+
+use std::cell::Cell;
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use harness::{SOON, World, wait_until};
+use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, Syslog, SyslogUdp};
+use millpond_actors::client::dialect::{Dialect, Sample};
+use millpond_actors::client::observe::Source;
+use millpond_actors::client::ports::{Ports, exchange};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+
+const STREAMS: [ListenerProtocol; 3] = [Syslog, Forward, Gelf];
+const HEADERS: [&str; 6] =
+    ["content-type", "retry-after", "grpc-status", "grpc-message", "grpc-status-details-bin", "x-elastic-product"];
+
+/// Nodes with one shard that listen for these protocols too. Nothing runs yet.
+fn listening(nodes: u64, settings: &str, protocols: &[ListenerProtocol]) -> (World, Ports) {
+    let mut world = World::prepare_shards(nodes, 1, "", "");
+    let ports = Ports::of(&world.cluster);
+    let listeners: String = protocols.iter().map(|protocol| ports.listener(*protocol)).collect();
+    world.cluster.set_settings(&format!("{settings}\n{listeners}")).unwrap();
+    for node in &mut world.cluster.nodes {
+        node.wrapper = vec!["env".into(), "TZ=CET-1".into()];
+    }
+    (world, ports)
+}
+
+fn unescaped(text: &str) -> Vec<u8> {
+    let mut parts = text.split("\\x");
+    let first = parts.next().unwrap().bytes();
+    first
+        .chain(
+            parts.flat_map(|part| [u8::from_str_radix(&part[..2], 16).unwrap()].into_iter().chain(part[2..].bytes())),
+        )
+        .collect()
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    let one = |byte: &u8| {
+        if (b' '..=b'~').contains(byte) || *byte == b'\n' { char::from(*byte).into() } else { format!("\\x{byte:02x}") }
+    };
+    bytes.iter().map(one).collect()
+}
+
+/// What a sender hears.
+async fn heard(world: &World, ports: &Ports, request: &str) -> String {
+    let (head, body) = request.split_once("\n\n").unwrap_or((request, ""));
+    let (mut lines, body) = (head.lines(), unescaped(body));
+    let first = lines.next().unwrap();
+    let Some((method, path)) = first.split_once(' ') else {
+        let protocol = STREAMS.into_iter().find(|protocol| protocol.name() == first).unwrap();
+        // A node that closes a connection unread resets it.
+        let answer = exchange(&ports.address(protocol, 1), &body).await.unwrap_or_default();
+        return format!("closed after \"{}\"\n", escaped(&answer));
+    };
+    let headers: Vec<(&str, &str)> = lines.map(|line| line.split_once(": ").unwrap()).collect();
+    let answer =
+        world.client.request(method.parse().unwrap(), &(world.url(1) + path), &headers, body.into()).await.unwrap();
+    let shown =
+        HEADERS.iter().filter_map(|name| Some(format!("{name}: {}\n", answer.headers.get(*name)?.to_str().unwrap())));
+    format!("{}\n{}\n{}\n", answer.status.as_u16(), shown.collect::<String>(), escaped(&answer.body).trim_end())
+}
+
+/// The records from an offset on, which is moved behind them. A time of intake is written `now`.
+async fn stored(world: &World, from: &mut usize) -> String {
+    let mut shown = String::new();
+    for line in world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text().lines() {
+        let record: Value = serde_json::from_str(line).unwrap();
+        let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();
+        let time = if harness::now().abs_diff(time) < 600_000_000_000 { "now".to_owned() } else { time.to_string() };
+        writeln!(shown, "\nstored {time} {}\n  {}\n  {}", record["line"], record["labels"], record["metadata"])
+            .unwrap();
+        *from += 1;
+    }
+    shown
+}
+
+async fn play(world: &World, ports: &Ports, scene: &str) {
+    let mut files = harness::files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/protocols"), "txt");
+    let scene_of =
+        |name: &str| ["secured", "limited", "alone"].into_iter().find(|word| name.contains(word)).unwrap_or_default();
+    files.retain(|file| scene_of(file.file_name().unwrap().to_str().unwrap()) == scene);
+    files.sort();
+    assert!(files.len() >= 6, "the golden files are there");
+    let mut offset = 0;
+    let wait = regex::Regex::new(r"(retry-after: |again in |details-bin: )[\w+/]+").unwrap();
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        let (request, expected) = text.split_once("\n---\n").unwrap();
+        let mut answer = heard(world, ports, request).await;
+        if scene.is_empty() {
+            answer += &stored(world, &mut offset).await;
+        } else if scene == "limited" {
+            // How long it must wait goes by the clock.
+            answer = wait.replace_all(&answer, "${1}N").into_owned();
+        }
+        if std::env::var("GOLDEN").is_ok_and(|value| value == "write") {
+            std::fs::write(&file, format!("{request}\n---\n{answer}")).unwrap();
+        } else {
+            assert_eq!(answer, expected, "{}", file.display());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_request_gets_its_golden_answer_and_leaves_its_golden_records() {
+    let (mut world, ports) = listening(1, "", &STREAMS);
+    world.start_all().await;
+    play(&world, &ports, "").await;
+    world.run(&["tenant", "set", "slow", "--rate", "10B", "--node", &world.url(1)]).await;
+    wait_until("the tenant is past its rate", SOON, || async {
+        let answer = world.post_with(1, "/api/v1/records", &[("x-scope-orgid", "slow")], "x".repeat(100_000)).await;
+        (answer.status == 429).then_some(()).ok_or(answer.text())
+    })
+    .await;
+    play(&world, &ports, "limited").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_its_cluster_tells_each_protocol_to_send_again() {
+    let (mut world, ports) = listening(3, "", &[]);
+    world.cluster.node(1).start().unwrap();
+    wait_until("it listens", SOON, || world.who(1)).await;
+    play(&world, &ports, "alone").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_asks_who_sends_stores_nothing_of_strangers() {
+    let (mut world, ports) = listening(1, "", &[]);
+    let key = world.cluster.nodes[0].data.with_extension("key");
+    std::fs::write(&key, "right").unwrap();
+    let listeners = [Syslog, Gelf, Forward].map(|protocol| ports.listener(protocol)).concat();
+    world.cluster.set_settings(&format!("authentication = true\n{listeners}shared_key_file = {key:?}\n")).unwrap();
+    world.start_all().await;
+    play(&world, &ports, "secured").await;
+    let record = rmp_serde::to_vec(&json!(["tag", 0, { "log": "stranger" }])).unwrap();
+    let ping = rmp_serde::to_vec(&["PING", "web-1", "salt", "wrong", "", ""]).unwrap();
+    let forward = ports.address(Forward, 1);
+    assert!(escaped(&exchange(&forward, &ping).await.unwrap()).contains("PONG\\xc2\\xb7the shared key is wrong"));
+    drop(exchange(&forward, &[&record[..], &record].concat()).await);
+    let (admin, url) = (world.cluster.nodes[0].data.join("admin.key"), world.url(1));
+    let all = wait_until("the audit tells of them", SOON, || async {
+        let all = world
+            .run(&["query", "{service_name=~\".+\"}", "--node", &url, "--token-file", admin.to_str().unwrap()])
+            .await;
+        if all.contains("no PING") && all.contains("no client certificate") { Ok(all) } else { Err(all) }
+    })
+    .await;
+    assert!(!all.contains("stranger"), "{all}");
+}
+
+fn body(dialect: Dialect, texts: &[String]) -> bytes::Bytes {
+    let sample = |text| Sample { time: harness::now(), service: "api", text, fields: Vec::new() };
+    dialect.encode(&texts.iter().map(String::as_str).map(sample).collect::<Vec<_>>())
+}
+
+/// Sends requests until `ends`, each until it is answered, to one of these nodes after the other. Gives all texts.
+async fn sender(
+    world: &(Ports, millpond_actors::client::http::Client),
+    dialect: Dialect,
+    nodes: &[usize],
+    (answered, ends): (&Cell<u64>, &Cell<bool>),
+) -> Vec<String> {
+    let (mut all, mut nodes) = (Vec::new(), nodes.iter().cycle());
+    while !ends.get() {
+        let texts: Vec<String> = (all.len()..all.len() + 10).map(|at| format!("{dialect:?} {at}")).collect();
+        let body = body(dialect, &texts);
+        // Each is sent twice, as by a client whose first answer was lost. Syslog has no answer to lose.
+        for _ in 0..if dialect == Dialect::Syslog { 1 } else { 2 } {
+            wait_until("it is stored", SOON, || {
+                let sent = world.0.send(&world.1, dialect, *nodes.next().unwrap(), body.clone());
+                async { sent.await.map_err(|error| error.to_string()) }
+            })
+            .await;
+        }
+        all.extend(texts);
+        answered.set(answered.get() + 1);
+    }
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_is_killed_while_every_protocol_sends_and_all_is_stored_once() {
+    let (mut world, ports) = listening(3, "", &[Syslog, Forward, Gelf, SyslogUdp, GelfUdp]);
+    world.start_all().await;
+    let leader = world.led_shards().await[0].leader.unwrap();
+    let (survivor, way, ends) = (leader % 3 + 1, (ports.clone(), world.client.clone()), Cell::new(false));
+    let (answered, surviving) = (vec![Cell::new(0); Dialect::all().len()], [survivor as usize]);
+    let senders = Dialect::all().iter().zip(&answered).map(|(dialect, answered)| {
+        sender(&way, *dialect, if *dialect == Dialect::Syslog { &surviving } else { &[1, 2, 3] }, (answered, &ends))
+    });
+    let all_go_on = async || {
+        answered.iter().for_each(|count| count.set(0));
+        wait_until("all are answered", SOON, || async {
+            answered.iter().all(|count| count.get() > 3).then_some(()).ok_or(format!("{answered:?}"))
+        })
+        .await;
+    };
+    let unanswered = ["in a syslog datagram", "in a GELF datagram", "in a GELF stream"].map(str::to_owned);
+    let story = async {
+        all_go_on().await;
+        let create = async |world: &World| {
+            world.post(survivor, "/logs/_create/7", "application/json", r#"{"message":"with an id"}"#).await.status
+        };
+        assert_eq!(create(&world).await, 201);
+        world.cluster.node(leader).kill().unwrap();
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        socket.send_to(&body(Dialect::Syslog, &unanswered[..1]), ports.address(SyslogUdp, survivor)).await.unwrap();
+        socket.send_to(&body(Dialect::Gelf, &unanswered[1..2]), ports.address(GelfUdp, survivor)).await.unwrap();
+        exchange(&ports.address(Gelf, survivor), &body(Dialect::Gelf, &unanswered[2..])).await.unwrap();
+        all_go_on().await;
+        assert_eq!(create(&world).await, 409);
+        ends.set(true);
+    };
+    let mut sent = tokio::join!(join_all(senders), story).0.concat();
+    sent.extend(unanswered);
+    sent.push("with an id".to_owned());
+    sent.sort();
+    wait_until("each is stored once", SOON, || async {
+        let mut found = world.shard_lines(survivor, 0, Source::Leader).await.map_err(|error| error.to_string())?;
+        found.sort();
+        (found == sent).then_some(()).ok_or(format!("{} of {}", found.len(), sent.len()))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_majority_syslog_is_not_read_and_fluent_not_acknowledged_until_it_is_back() {
+    let (mut world, ports) = listening(3, "", &STREAMS);
+    world.start_all().await;
+    [2, 3].into_iter().for_each(|id| world.cluster.node(id).kill().unwrap());
+    let connect = async |protocol| TcpStream::connect(ports.address(protocol, 1)).await.unwrap();
+    let (mut syslog, mut fluent) = (connect(Syslog).await, connect(Forward).await);
+    fluent.write_all(&body(Dialect::Forward, &["fluent".to_owned()])).await.unwrap();
+    let (line, mut written) = (format!("<14>{}\n", "the same text ".repeat(700)), 0);
+    while let Ok(bytes) =
+        tokio::time::timeout(Duration::from_secs(3), syslog.write(&line.as_bytes()[written % line.len()..])).await
+    {
+        written += bytes.unwrap();
+        assert!(written < 48 << 20, "the node reads what it cannot store");
+    }
+    assert!(fluent.try_read(&mut [0]).is_err(), "it is neither acknowledged nor closed");
+    world.start_all().await;
+    assert_eq!(fluent.read_u8().await.unwrap(), 0x81);
+    syslog.write_all(&line.as_bytes()[written % line.len()..]).await.unwrap();
+    syslog.shutdown().await.unwrap();
+    syslog.read_to_end(&mut Vec::new()).await.unwrap();
+    assert_eq!(world.leader_lines(1, 0).await.len(), written / line.len() + 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_journal_beyond_the_size_of_a_request_is_stored_once_although_its_upload_broke_off() {
+    let (mut world, ports) = listening(1, "", &[]);
+    world.start_all().await;
+    let texts: Vec<String> = (0..2_000).map(|at| format!("{at} {}", "history ".repeat(1_200))).collect();
+    let journal = body(Dialect::Journald, &texts);
+    assert!(journal.len() > millpond::limits::REQUEST_BYTES_MAX);
+    let head = format!(
+        "POST /upload HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/vnd.fdo.journal\r\ncontent-length: {}\r\n\r\n",
+        journal.len()
+    );
+    drop(
+        exchange(world.url(1).trim_start_matches("http://"), &[head.as_bytes(), &journal[..5_000_000]].concat()).await,
+    );
+    assert!(!world.leader_lines(1, 0).await.is_empty(), "it is stored piece by piece");
+    ports.send(&world.client, Dialect::Journald, 1, journal.clone()).await.unwrap();
+    assert!(world.leader_lines(1, 0).await == texts);
+    assert_eq!(world.post(1, "/_bulk", "application/json", journal).await.status, 413);
+}
