@@ -27,7 +27,10 @@ class Backlog extends Store<Block[]> {
     this.waiting.push(...lines);
     this.dropped += this.waiting.splice(0, Math.max(this.waiting.length - KEPT_MAX, 0)).length;
     this.unannounced += lines.length;
-    this.drawing ||= window.setTimeout(() => {
+    if (this.drawing) return;
+    // The first lines are drawn at once, those that follow closely together.
+    this.show(this.paused);
+    this.drawing = window.setTimeout(() => {
       this.drawing = 0;
       this.show(this.paused);
     }, DRAW_MS);
