@@ -133,6 +133,15 @@ async fn every_request_gets_its_golden_answer_and_leaves_its_golden_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_idle_ports_waits_for_nobody_when_it_stops() {
+    let (mut world, _) = listening(1, "", &STREAMS);
+    world.start_all().await;
+    assert!(world.cluster.node(1).terminate(SOON).await.unwrap().success());
+    let said = world.cluster.node(1).log_tail();
+    assert!(!said.contains("are cut off"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_its_cluster_tells_each_protocol_to_send_again() {
     let (mut world, ports) = listening(3, "", &[]);
     world.cluster.node(1).start().unwrap();

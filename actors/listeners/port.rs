@@ -183,7 +183,7 @@ impl Actor for PortListener {
     type Message = Ended;
     type Arguments = (Port, HttpArguments);
     /// Its task ends when this is dropped.
-    type State = oneshot::Sender<()>;
+    type State = Option<oneshot::Sender<()>>;
 
     async fn pre_start(&self, myself: &Own<Ended>, (port, around): Self::Arguments) -> Result<Self::State, ActorError> {
         myself.detail("address", port.settings.address);
@@ -212,7 +212,13 @@ impl Actor for PortListener {
             // A life that has ended asked for it.
             drop(myself.cast(Ended));
         });
-        Ok(lives)
+        Ok(Some(lives))
+    }
+
+    async fn post_stop(&self, _: &Own<Ended>, lives: &mut Self::State) -> Result<(), ActorError> {
+        // The state of a stopped actor lies in the mailbox of its parent. The HTTP listener would wait for this task meanwhile.
+        *lives = None;
+        Ok(())
     }
 
     async fn handle(&self, _: &Own<Ended>, Ended: Ended, _: &mut Self::State) -> Result<(), ActorError> {

@@ -59,7 +59,9 @@ impl Places {
 
     /// Waits until every connection has ended, but not longer than this.
     pub async fn all_left(&self, within: Duration) {
-        drop(timeout(within, self.accepted.acquire_many(self.accepted_max)).await);
+        if timeout(within, self.accepted.acquire_many(self.accepted_max)).await.is_err() {
+            tracing::warn!(waited = ?within, "clients that have not finished are cut off");
+        }
     }
 
     /// A place for everybody, if one is free.
