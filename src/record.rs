@@ -27,6 +27,7 @@ impl Text {
     /// A part of a buffer as text, without a copy and without a second look at its bytes.
     ///
     /// Panics where `part` does not lie in `buffer`.
+    #[inline]
     pub fn within(buffer: &Bytes, part: &str) -> Self {
         Self(buffer.slice_ref(part.as_bytes()))
     }

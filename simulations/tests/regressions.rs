@@ -84,3 +84,10 @@ fn a_node_that_joins_hears_a_leader_that_its_configuration_does_not_name() {
 fn a_removal_that_another_death_holds_up_takes_the_dead_replica_along() {
     holds("removal-that-stands.json");
 }
+
+/// Seed 88: a node whose clock was hours behind took the times of syslog messages for wrong, and gave them its own. Now the clocks
+/// of the majority decide, as for every other protocol.
+#[test]
+fn one_wrong_clock_dates_no_syslog_message() {
+    holds("syslog-dated-by-one-clock.json");
+}

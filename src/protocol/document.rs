@@ -7,12 +7,12 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, SeqAccess, Visitor};
 
 use super::gather::{Found, Pairs};
-use super::{ProtocolError, RefusalReason};
+use super::{ProtocolError, RefusalReason, members};
 use crate::limits::{DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
-use crate::reader::json::{Any, AnyText, TextIn};
+use crate::reader::json::Any;
 use crate::reader::{mended, text_and_time};
 use crate::record::Text;
 use crate::time::Moment;
@@ -110,16 +110,19 @@ impl Document {
     /// Reads an object that takes all of these bytes. What is no Unicode in it is replaced.
     pub(super) fn read(bytes: &Bytes) -> Result<Self, RefusalReason> {
         let parse = |bytes: &Bytes| {
-            let mut json = serde_json::Deserializer::from_str(std::str::from_utf8(bytes).ok()?);
-            json.deserialize_map(Members(bytes)).ok().filter(|_| json.end().is_ok())
+            let (document, rest) = members::read(bytes, std::str::from_utf8(bytes).ok()?)?;
+            rest.is_empty().then_some(document)
         };
         parse(bytes).or_else(|| parse(&mended(bytes)?)).ok_or(RefusalReason::Malformed)?.bounded()
     }
 
     /// Adds a member. One more than the bound is enough to refuse them all.
+    #[inline]
     pub(super) fn push(&mut self, name: Text, value: Option<Any>) {
-        if self.0.len() <= DOCUMENT_MEMBERS_MAX {
-            self.0.extend(value.map(|value| (name, value)));
+        if let Some(value) = value
+            && self.0.len() <= DOCUMENT_MEMBERS_MAX
+        {
+            self.0.push((name, value));
         }
     }
 
@@ -194,24 +197,6 @@ impl Document {
     }
 }
 
-struct Members<'b>(&'b Bytes);
-
-impl<'de> Visitor<'de> for Members<'_> {
-    type Value = Document;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Document, A::Error> {
-        let mut document = Document(Vec::with_capacity(8));
-        while let Some(name) = members.next_key_seed(TextIn { body: self.0, expected: "a name" })? {
-            document.push(name, members.next_value_seed(AnyText { body: self.0, depth: 1 })?);
-        }
-        Ok(document)
-    }
-}
-
 impl From<serde_json::Error> for ProtocolError {
     fn from(error: serde_json::Error) -> Self {
         // serde quotes what it found, however long.
@@ -265,9 +250,23 @@ pub(super) fn each_document(
 ) -> Result<(), ProtocolError> {
     let body = super::judge::text(body, 0..body.len());
     let json = body.as_str().trim_start_matches('\u{feff}');
-    let mut one =
-        |raw: &serde_json::value::RawValue| take(Document::read(&body.buffer().slice_ref(raw.get().as_bytes())));
-    if json.trim_ascii_start().starts_with('[') {
+    let list = members::trimmed(json).strip_prefix('[');
+    let (between, end) = if list.is_some() { (",", "]") } else { ("", "") };
+    let (mut next, mut taken) = (list.or(Some(json)), 0_usize);
+    while let Some((document, rest)) = next.and_then(|json| members::read(body.buffer(), json)) {
+        take(document.bounded())?;
+        if rest.strip_prefix(end).is_some_and(|after| members::trimmed(after).is_empty()) {
+            return Ok(());
+        }
+        (next, taken) = (rest.strip_prefix(between), taken + 1);
+    }
+    // Something is no object, or must be mended. serde reads from the start, so that its error names line and column of the body.
+    let mut known = 0..taken;
+    let mut one = |raw: &serde_json::value::RawValue| match known.next() {
+        Some(_) => Ok(()),
+        None => take(Document::read(&body.buffer().slice_ref(raw.get().as_bytes()))),
+    };
+    if list.is_some() {
         return each(json, one);
     }
     serde_json::Deserializer::from_str(json).into_iter().try_for_each(|raw| one(raw?))

@@ -54,11 +54,17 @@ fn is_named(name: &Text, wanted: &str) -> bool {
 
 impl Found {
     /// Adds a field, unless it is absent or empty.
+    #[inline]
     pub(super) fn field(&mut self, name: &'static str, value: Option<Text>) {
-        self.fields.extend(value.filter(|value| !value.is_empty()).map(|value| (Text::from_static(name), value)));
+        if let Some(value) = value
+            && !value.is_empty()
+        {
+            self.fields.push((Text::from_static(name), value));
+        }
     }
 
     /// Adds a label. A value that is too long for one becomes a field.
+    #[inline]
     pub(super) fn label(&mut self, name: &'static str, value: Option<Text>) {
         match value {
             Some(value) if fits_a_label(&value) => self.labels.push((Text::from_static(name), value)),
@@ -126,6 +132,11 @@ impl<'a> Gather<'a> {
             records: 0,
             bytes: 0,
         }
+    }
+
+    /// Whether the next record would be refused with this time, for a decoder that then gives it another.
+    pub(super) fn is_ahead(&mut self, time: i64) -> bool {
+        self.judge.is_ahead(time)
     }
 
     /// Takes the next record, or why it is none. Says why it is refused.

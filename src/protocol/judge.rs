@@ -215,9 +215,22 @@ impl<'a> Judge<'a> {
         } else {
             return Ok(timestamp);
         };
+        self.refuse_time();
+        Err(reason)
+    }
+
+    /// Whether a time is too new. It then counts as refused, although its record may be kept.
+    pub(super) fn is_ahead(&mut self, timestamp: i64) -> bool {
+        let is_ahead = timestamp > self.newest;
+        if is_ahead {
+            self.refuse_time();
+        }
+        is_ahead
+    }
+
+    fn refuse_time(&mut self) {
         let ordinal = (self.records as u64).to_le_bytes();
         self.intake.time_refusals = xxh3_64_with_seed(&ordinal, self.intake.time_refusals).max(1);
-        Err(reason)
     }
 
     /// Takes records that were judged into their stream, or refuses all of them with it. A stream that says the same

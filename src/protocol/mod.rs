@@ -18,6 +18,7 @@ mod label_text;
 mod level;
 mod loki_json;
 mod loki_protobuf;
+mod members;
 mod msgpack;
 mod otlp;
 mod preset;
@@ -173,7 +174,7 @@ pub struct Intake {
     pub bytes_accepted: usize,
     /// Whether every accepted record was sent with its timestamp; only then may a body's hash stand for a retry.
     pub every_record_timed: bool,
-    /// Which records were refused for their timestamps, folded to a number; 0 for none. The clock decides these, so a
+    /// Which records had their timestamps refused, folded to a number; 0 for none. The clock decides these, so a
     /// retry may be judged otherwise, and then it is another request.
     pub time_refusals: u64,
     /// Records that have keys of their own. They count as accepted and are not in `streams`.

@@ -16,9 +16,7 @@ use bytes::Bytes;
 use super::gather::{Found, Gather, Pairs};
 use super::level::Level;
 use super::{Framer, Framing, ProtocolError};
-use crate::limits::{
-    LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, TIMESTAMP_AHEAD_MAX,
-};
+use crate::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
 use crate::reader::json::within;
 use crate::reader::{SEVERITIES, line_text};
 use crate::record::Text;
@@ -91,14 +89,14 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 }
 
 /// One message while it is read.
-struct Message<'m> {
+struct Message<'m, 'g> {
     whole: &'m Text,
-    moment: Moment,
+    gather: &'m mut Gather<'g>,
     host: Option<&'m str>,
     found: Found,
 }
 
-impl<'m> Message<'m> {
+impl<'m> Message<'m, '_> {
     fn part(&self, part: Option<&str>) -> Option<Text> {
         part.filter(|part| *part != "-").map(|part| within(self.whole.buffer(), part))
     }
@@ -113,8 +111,7 @@ impl<'m> Message<'m> {
 
     /// A time that is not understood, or of a clock that is ahead, stays as a field.
     fn time(&mut self, time: Option<i64>, written: &str) {
-        let latest = self.moment.now.saturating_add(TIMESTAMP_AHEAD_MAX.as_secs().cast_signed() * 1_000_000_000);
-        self.found.time = time.filter(|time| *time <= latest);
+        self.found.time = time.filter(|time| !self.gather.is_ahead(*time));
         if self.found.time.is_none() {
             self.field("timestamp", Some(written));
         }
@@ -136,7 +133,7 @@ impl<'m> Message<'m> {
             (*place, rest) = word(rest)?;
         }
         let [written, host, application, process, id] = words;
-        let time = self.moment.read(written).filter(|_| written.len() > 9);
+        let time = self.gather.moment.read(written).filter(|_| written.len() > 9);
         // Without either, it is a text that begins with a 1.
         (time.is_some() || written == "-").then(|| self.time(time, written))?;
         self.host = Some(host);
@@ -181,7 +178,7 @@ impl<'m> Message<'m> {
 
     /// The time that a text begins with, and its length. Zones lie ahead by less than a day.
     fn old_time(&self, text: &str) -> Option<(i64, usize)> {
-        let moment = Moment { now: self.moment.now.saturating_add(DAY), ..self.moment };
+        let moment = Moment { now: self.gather.moment.now.saturating_add(DAY), ..self.gather.moment };
         let longest = moment.read_start(text.as_bytes());
         let is_closed = |(_, length): &(i64, usize)| {
             let (time, rest) = text.split_at(*length);
@@ -235,9 +232,9 @@ impl<'m> Message<'m> {
     }
 }
 
-fn found(whole: &Text, gather: &Gather<'_>) -> Found {
+fn found(whole: &Text, gather: &mut Gather<'_>) -> Found {
     let found = Found { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..Found::default() };
-    let (mut message, line) = (Message { whole, moment: gather.moment, host: None, found }, whole.as_str());
+    let (mut message, line) = (Message { whole, gather, host: None, found }, whole.as_str());
     let text = match message.priority(line) {
         Some(rest) => message.modern(rest).unwrap_or_else(|| message.old(rest)),
         None => {
@@ -248,7 +245,7 @@ fn found(whole: &Text, gather: &Gather<'_>) -> Found {
     if text.len() > LINE_BYTES_MAX {
         message.flag("the text was cut");
     }
-    let host = message.part(message.host).or_else(|| gather.preset.get("host"));
+    let host = message.part(message.host).or_else(|| message.gather.preset.get("host"));
     message.found.label("host", host);
     Found { text: within(whole.buffer(), &text[..text.floor_char_boundary(LINE_BYTES_MAX)]), ..message.found }
 }

@@ -140,7 +140,14 @@ impl<'de> DeserializeSeed<'de> for AnyText<'_> {
     type Value = Option<Any>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<Any>, D::Error> {
-        let written = <&RawValue>::deserialize(deserializer)?.get();
+        self.of(<&RawValue>::deserialize(deserializer)?)
+    }
+}
+
+impl AnyText<'_> {
+    /// The text of a value that lies in the body.
+    pub(crate) fn of<E: Error>(self, value: &RawValue) -> Result<Option<Any>, E> {
+        let written = value.get();
         let text = match written.as_bytes()[0] {
             b'n' => return Ok(None),
             b'"' => unquoted(written).map_err(Error::custom)?,
@@ -166,6 +173,11 @@ fn unquoted(string: &str) -> serde_json::Result<Cow<'_, str>> {
 /// A list or an object without the white space between its parts, and without escapes that no string needs.
 fn compact<E: Error>(written: &str, mut depth: usize) -> Result<Cow<'_, str>, E> {
     let bytes = written.as_bytes();
+    // Most are flat, and written without white space.
+    let is_flat = bytes[1..].iter().fold(true, |flat, byte| flat & !matches!(byte, 0..=b' ' | b'\\' | b'{' | b'['));
+    if is_flat && depth < JSON_DEPTH_MAX {
+        return Ok(Cow::Borrowed(written));
+    }
     let (mut json, mut kept, mut at) = (String::new(), 0, 0);
     while at < bytes.len() {
         let end = match bytes[at] {

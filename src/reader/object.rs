@@ -38,10 +38,15 @@ enum Role {
 
 fn role(name: &[u8]) -> Role {
     let mut lower = [0; 20];
-    let Some(lower) = lower.get_mut(..name.len()) else { return Role::Other };
-    lower.copy_from_slice(name);
-    lower.make_ascii_lowercase();
-    match &*lower {
+    let name = match lower.get_mut(..name.len()) {
+        Some(lower) if name.iter().any(u8::is_ascii_uppercase) => {
+            lower.copy_from_slice(name);
+            lower.make_ascii_lowercase();
+            lower
+        }
+        Some(_) | None => name,
+    };
+    match name {
         b"ts"
         | b"timestamp"
         | b"time"

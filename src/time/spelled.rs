@@ -56,6 +56,9 @@ impl Moment {
     /// Reads a text that is a time and nothing else, as nanoseconds since the Unix epoch. A number is of seconds, milliseconds,
     /// microseconds or nanoseconds, by its size. `None` where it is no time that is known here.
     pub fn read(&self, text: &str) -> Option<i64> {
+        if let Some(spelled) = in_utc(text.as_bytes()) {
+            return spelled.resolve(self);
+        }
         let text = text.trim_ascii();
         let text = text.strip_prefix("/Date(").and_then(|text| text.strip_suffix(")/")).unwrap_or(text);
         if let Some(nanos) = number(text) {
@@ -77,27 +80,50 @@ impl Moment {
     }
 }
 
+/// The value of up to 18 digits.
+fn decimal(digits: &[u8]) -> Option<i64> {
+    digits.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0')))
+}
+
+/// The nanoseconds of the digits behind the point of a second.
+fn nanos_of(fraction: &[u8]) -> Option<i64> {
+    const WORTH: [i64; 10] = [0, 100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1_000, 100, 10, 1];
+    let (counted, finer) = fraction.split_at(fraction.len().min(9));
+    finer.iter().all(u8::is_ascii_digit).then_some(decimal(counted)? * WORTH[counted.len()])
+}
+
+/// A short way for what most programs send: `2026-12-21T20:00:00.123Z`.
+fn in_utc(text: &[u8]) -> Option<Spelled> {
+    let (head, rest) =
+        text.split_first_chunk::<19>().filter(|(head, _)| [4, 7, 10, 13, 16].map(|at| head[at]) == *b"--T::")?;
+    let nanos = match rest {
+        b"Z" => 0,
+        [b'.', fraction @ .., b'Z'] if !fraction.is_empty() => nanos_of(fraction)?,
+        _ => return None,
+    };
+    let two = |at: usize, most: i64| decimal(&head[at..at + 2]).filter(|number| *number <= most);
+    let seconds = two(11, 23)? * 3_600 + two(14, 59)? * 60 + two(17, 60)?;
+    Some(Spelled {
+        year: Some(decimal(&head[..4])?),
+        month: two(5, 12)?,
+        day: two(8, 31)?,
+        seconds,
+        nanos,
+        zone: Some(0),
+    })
+}
+
 /// A number of seconds or of a thousandth, a millionth or a billionth of them since the epoch: whichever is nearest to this century.
 fn number(text: &str) -> Option<i64> {
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = whole.strip_prefix('-').unwrap_or(whole);
-    let all_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if digits.is_empty() || !all_digits(digits) || !all_digits(fraction) {
-        return None;
-    }
+    let (whole, rest) = text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'-').count());
+    let nanos = if rest.is_empty() { 0 } else { nanos_of(rest.strip_prefix('.')?.as_bytes())? };
     let whole: i64 = whole.parse().ok()?;
-    let unit = match whole.unsigned_abs() {
-        0..100_000_000_000 => NANOS,
-        100_000_000_000..100_000_000_000_000 => 1_000_000,
-        100_000_000_000_000..100_000_000_000_000_000 => 1_000,
-        _ => 1,
+    let (unit, part) = match whole.unsigned_abs() {
+        0..100_000_000_000 => (NANOS, nanos),
+        100_000_000_000..100_000_000_000_000 => (1_000_000, nanos / 1_000),
+        100_000_000_000_000..100_000_000_000_000_000 => (1_000, nanos / 1_000_000),
+        _ => (1, 0),
     };
-    let mut part = 0;
-    let mut worth = unit;
-    for digit in fraction.bytes() {
-        worth /= 10;
-        part += i64::from(digit - b'0') * worth;
-    }
     whole.checked_mul(unit)?.checked_add(if text.starts_with('-') { -part } else { part })
 }
 
@@ -318,8 +344,7 @@ impl<'a> Cursor<'a> {
         }
         let digits = &self.0[1..=length];
         self.0 = &self.0[length + 1..];
-        let digit = |at: usize| digits.get(at).map_or(0, |digit| i64::from(digit - b'0'));
-        (0..9).fold(0, |nanos, at| nanos * 10 + digit(at))
+        nanos_of(digits).unwrap_or(0)
     }
 
     /// Whether it is the afternoon, where the clock has twelve hours.

@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 
 use super::{NOW, decode};
 use crate::limits::{BULK_ITEMS_MAX, GELF_CHUNKS_BYTES, LINE_BYTES_MAX};
-use crate::protocol::{BodyKind, Framer, Framing, GelfDatagrams, Verdict};
+use crate::protocol::{Acceptance, BodyKind, Framer, Framing, GelfDatagrams, Preset, Verdict};
 use crate::record::Record;
 
 const HOUR: i64 = 3_600_000_000_000;
@@ -36,6 +36,29 @@ fn an_old_syslog_time_is_of_the_last_twelve_months_whatever_its_host_is_called()
     let (labels, ahead) = only(BodyKind::Syslog, "<38>Nov 19 09:00:00 sshd: text");
     assert_eq!((labels.as_str(), ahead.timestamp), ("{service_name=\"sshd\"}", NOW));
     assert!(has(&ahead, "timestamp", "Nov 19 09:00:00"));
+}
+
+#[test]
+fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() {
+    let read = |latest| {
+        let (body, acceptance) =
+            ("<14>1 1970-01-01T06:00:00Z - - - - - text".into(), Acceptance { now: 0, latest, oldest: None });
+        let intake =
+            crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default(), &mut |_| true).unwrap();
+        (intake.streams[0].records[0].timestamp, intake.time_refusals != 0)
+    };
+    assert_eq!([read(6 * HOUR), read(0)], [(6 * HOUR, false), (0, true)]);
+}
+
+#[test]
+fn documents_before_and_behind_an_odd_item_are_taken_once() {
+    for body in [r#"[{"message":"a"}, 7, {"message":"b"}]"#, r#"{"message":"a"} 7 {"message":"b"}"#] {
+        let intake = decode(BodyKind::Datadog, body).unwrap();
+        assert_eq!((intake.accepted, intake.refusals.total()), (2, 1), "{body}");
+    }
+    for body in ["[{}", "[{},]", "[{}{}]", "[{}]x", "{},{}"] {
+        assert!(decode(BodyKind::Datadog, body).is_err(), "{body}");
+    }
 }
 
 #[test]
