@@ -67,7 +67,8 @@ pub(super) enum Effect {
     Duplicate,
 }
 
-const NOT_FORMED: &str =
+/// Why a node stores nothing before it is in a cluster.
+pub const NOT_FORMED: &str =
     "the cluster has not formed yet, `millpond status` says for whom it waits; send the request again, whole";
 
 /// What is known of the cluster at the time of an event.

@@ -23,6 +23,7 @@ use millpond::shard::{Refused, SubBatch};
 use ractor::concurrency::oneshot;
 
 pub use self::backlog::{Backlog, Turn};
+pub use self::dispatch::NOT_FORMED;
 use crate::board::Board;
 use crate::ingest::ingester::IngesterMessage;
 use crate::site::memory::{Account, Charge};

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::http::intake::{Intake, Refused, outcome};
 use super::inbox::Inbox;
-use crate::ingest::{Content, Landing, Verdict};
+use crate::ingest::{Content, Landing, NOT_FORMED, Verdict};
 
 /// Who sends a batch again when this node fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,9 @@ impl Relay {
             // It may need more memory than there ever is.
             let is_large = matches!(landed, Ok(Landing { verdict: Verdict::Malformed(ProtocolError::NoRoom), .. }));
             let gives_up = (resent == Resent::BySender || is_large) && since.elapsed() > limits::RELAY_PATIENCE;
-            if gives_up || !failure.may_pass() {
+            // A node may wait outside for good. Its sender is better off at another.
+            let is_outside = matches!(landed, Ok(Landing { verdict: Verdict::Unavailable(NOT_FORMED), .. }));
+            if gives_up || is_outside && resent == Resent::BySender || !failure.may_pass() {
                 return Err(failure);
             }
             sleep(limits::RELAY_RETRY).await;

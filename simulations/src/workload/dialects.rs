@@ -59,8 +59,11 @@ pub(super) async fn send(dialect: Dialect, node: &Node, body: Bytes) -> Option<A
     let framing = if dialect == Dialect::Syslog { Framing::Syslog } else { Framing::Forward };
     let preset = Preset { labels: LABELS.map(str::to_owned).into(), ..Preset::default() };
     let (relay, mut acks) = (Relay::new(up.entrance.intake()?.clone(), framing, SINGLE_TENANT, preset), Vec::new());
-    let serving =
-        tokio::time::timeout(crate::client::PATIENCE, stream::serve(&relay, join(&body[..], &mut acks), pending()));
+    // A node outside the cluster holds syslog for good. Two such attempts must fit into the time after the last fault.
+    let serving = tokio::time::timeout(
+        millpond::limits::INGEST_DEADLINE,
+        stream::serve(&relay, join(&body[..], &mut acks), pending()),
+    );
     tokio::select! {
         biased;
         () = up.life.ended() => return None,
