@@ -19,7 +19,7 @@ use crate::metadata::placer::{PlacerMessage, PlanReply};
 use crate::metadata::{self, Greeted, Greeting, MetadataMessage};
 use crate::query::QueryGate;
 use crate::shards;
-use crate::shards::copies::source;
+use crate::shards::copies::{blocks, source};
 use crate::site::Site;
 use crate::supervision::{Address, ROOT};
 
@@ -85,6 +85,7 @@ impl Inbound for Reception {
             Method::Leave => self.query.leave_peer(from, &body, answer),
             Method::Manifest => source::manifest(&self.site, from, body, answer),
             Method::Chunk => source::chunk(&self.site, from, body, answer),
+            Method::Block => blocks::serve(&self.site, &body, answer),
             Method::Report => answer.send(Ok(NodeReport::of(&self.site).encode())),
             // Dropped where the placer is not there, the answer says so.
             Method::Plan => drop(self.placer.cast(PlacerMessage::Asked(PlanReply::Peer(answer)))),
@@ -129,6 +130,13 @@ impl Inbound for Reception {
         if state != PeerState::Connected {
             self.site.board.lost(peer);
             let _ = self.metadata.cast(MetadataMessage::Parted(peer));
+        }
+    }
+
+    fn doubted(&self, peer: NodeId) {
+        for replica in self.site.board.groups().filter_map(|shard| self.site.board.replica(shard)) {
+            // A replica that is not running follows nobody.
+            let _ = replica.cast(ReplicaMessage::Doubted(peer));
         }
     }
 

@@ -239,6 +239,8 @@ pub const LINK_QUEUE_BYTES_MAX: usize = 16 * MIB;
 pub const LINK_CONTROL_QUEUE_MAX: usize = 4_096;
 /// Time between heartbeats of a link.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(250);
+/// Silence after which a peer's followers stand for election: the shortest election timeout.
+pub const LINK_DOUBT_AFTER: Duration = TICK.saturating_mul(ELECTION_TICKS as u32);
 /// Silence after which a peer is suspected.
 pub const LINK_SUSPECT_AFTER: Duration = Duration::from_millis(1_500);
 /// Calls to one peer that wait for an answer.
@@ -488,6 +490,12 @@ pub const TRANSFER_MANIFEST_DEADLINE: Duration = Duration::from_secs(60);
 pub const TRANSFER_RETRY: Duration = Duration::from_secs(1);
 /// How often each source may fail before a file is copied; then the copy is given up, and what it has stays on the disk.
 pub const TRANSFER_ROUNDS_MAX: u32 = 5;
+/// Bytes of leaders' segments that wait in one node to be proven. A larger segment is not fetched.
+pub const FETCHED_BYTES_MAX: usize = 32 * MIB;
+/// How long a follower waits for its leader's segment before it encodes its own. A large merge takes seconds.
+pub const FETCHED_WITHIN: Duration = Duration::from_secs(10);
+/// Time between two questions to a leader that still writes the segment.
+pub const FETCHED_POLL: Duration = Duration::from_millis(50);
 /// Time between two looks of a copy that waits.
 pub const TRANSFER_TICK: Duration = Duration::from_millis(250);
 

@@ -116,6 +116,9 @@ pub enum Mutant {
     /// A merged segment takes the place of its sources and of the one behind them. What that held is nowhere. Seen with a
     /// merge that another segment follows, by whoever reads on.
     NeighbourMergedAway,
+    /// A follower counts the records of its leader's segment and does not compare them. It keeps lines that nobody sent. Seen when a
+    /// leader lies.
+    FetchedOnlyCounted,
     /// What was gathered for a query stays counted as held when its client leaves before the answer. The memory for queries grows
     /// less with each, until none is left. Seen when a client leaves while its query runs, by whoever looks at what queries hold once
     /// there are none.
@@ -185,7 +188,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// Every mutant, in the order of [`NAMES`].
-const ALL: [Mutant; 53] = [
+const ALL: [Mutant; 54] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -215,6 +218,7 @@ const ALL: [Mutant; 53] = [
     MembersOfAnotherIndex,
     RemovedWhileJoint,
     NeighbourMergedAway,
+    FetchedOnlyCounted,
     LeftQueryHeld,
     LastFrameHeld,
     UpgradeUnawaited,
@@ -272,6 +276,7 @@ pub const NAMES: &[&str] = &[
     "members-of-another-index",
     "removed-while-joint",
     "neighbour-merged-away",
+    "fetched-only-counted",
     "left-query-held",
     "last-frame-held",
     "upgrade-unawaited",

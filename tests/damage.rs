@@ -14,7 +14,7 @@ use hyper::StatusCode;
 use millpond_actors::client::http::{Outcome, StreamBody, encode};
 use millpond_actors::client::observe::Source;
 
-use harness::{SOON, World, files, now, wait_until};
+use harness::{SOON, World, files, metric, now, wait_until};
 
 /// Small heads, so that records are sealed within a test.
 const SEAL_EARLY: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
@@ -156,12 +156,6 @@ fn sealed(data: &Path, shard: u32) -> Vec<PathBuf> {
 }
 
 /// One of the numbers that a node shows; 0 where it shows none of that name.
-async fn metric(world: &World, node: u64, name: &str) -> u64 {
-    let text = world.get(node, "/metrics").await.text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or(0)
-}
-
 const REPAIRED: &str = "millpond_repairs_total{outcome=\"repaired\"}";
 
 async fn repaired(world: &World, node: u64, files: u64) {

@@ -8,7 +8,7 @@ mod harness;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, Watch, World, wait_until};
+use harness::{Load, Producers, SOON, Watch, World, metric, wait_until};
 use millpond::id::ShardId;
 use millpond_actors::tree::ActorState;
 use tokio::time::{Instant, sleep};
@@ -69,4 +69,19 @@ async fn a_given_up_replica_is_made_elsewhere_and_copies_come_and_go_as_asked() 
     assert_eq!(world.command(&["replication", "4", "--node", &node]).await.status.code(), Some(2));
     let produced = producers.stop().await;
     world.verify(&produced).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_take_the_segments_that_their_leaders_encoded() {
+    let world = World::start(3, SEAL_EARLY).await;
+    let producers = Producers::start(&world.cluster, Load::even());
+    for node in 1..=3 {
+        wait_until("a segment is adopted", SOON, || async {
+            (metric(&world, node, "millpond_adopted_bytes_total").await > 0)
+                .then_some(())
+                .ok_or(format!("not by node {node}"))
+        })
+        .await;
+    }
+    world.verify(&producers.stop().await).await;
 }

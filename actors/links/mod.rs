@@ -65,6 +65,9 @@ pub trait Inbound: Send + Sync + 'static {
 
     /// A peer's process is another than before.
     fn restarted(&self, peer: NodeId, boot: Boot);
+
+    /// A peer may lead nothing any more.
+    fn doubted(&self, peer: NodeId);
 }
 
 /// How a link stands.
@@ -75,7 +78,7 @@ pub enum PeerState {
     Connecting,
     /// Both nodes accepted each other.
     Connected,
-    /// Silent for too long.
+    /// Silent for too long, or gone.
     Suspected,
     /// One of the two nodes does not accept the other.
     Refused(String),
@@ -410,6 +413,12 @@ impl Links {
             // A peer-link that starts greets its peer by itself.
             let _ = peer.link.cast(PeerLinkMessage::Opened);
         }
+    }
+
+    /// The transport has no connection to a peer, and its address refuses a new one.
+    pub fn gone(&self, peer: NodeId) {
+        // A peer-link that starts has not heard of its peer.
+        let _ = self.cast(peer, PeerLinkMessage::Gone);
     }
 
     /// The transport could not connect to a peer, and why.

@@ -30,6 +30,8 @@ pub enum PeerLinkMessage {
     Flush,
     /// The transport has a fresh connection.
     Opened,
+    /// The peer's address refuses connections.
+    Gone,
     /// This node has something to say about itself.
     News,
     /// Say it.
@@ -182,6 +184,7 @@ impl Actor for PeerLinkActor {
                 state.advance(myself, Event::Hello(state.arguments.inbound.our_hello()));
                 state.advance(myself, Event::Opened);
             }
+            PeerLinkMessage::Gone => state.advance(myself, Event::Gone),
             PeerLinkMessage::News => {
                 if !std::mem::replace(&mut state.telling, true) {
                     drop(myself.cast_after(LINK_NEWS_LINGER, PeerLinkMessage::Tell));
@@ -289,6 +292,7 @@ impl PeerLinkState {
                 myself.note(EventKind::PeerRestarted, &format!("node {peer} runs as a new process"));
                 inbound.restarted(peer, boot);
             }
+            Effect::Doubted => inbound.doubted(peer),
             Effect::Reconnect => env.peers.reconnect(peer),
             Effect::Dropped { shard } => tracing::debug!(%peer, %shard, "raft message dropped"),
             Effect::Rejected(error) => tracing::debug!(%peer, %error, "frame dropped"),

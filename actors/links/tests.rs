@@ -159,6 +159,7 @@ impl Inbound for Node {
             | Method::Tree
             | Method::Live
             | Method::Crash
+            | Method::Block
             | Method::Copies => drop(answer),
         }
     }
@@ -180,6 +181,8 @@ impl Inbound for Node {
     fn changed(&self, _: NodeId, state: PeerState) {
         self.states.lock().unwrap().push(state);
     }
+
+    fn doubted(&self, _: NodeId) {}
 
     fn restarted(&self, _: NodeId, _: Boot) {}
 }

@@ -2,6 +2,7 @@
 //!
 //! A machine is restored from its snapshot and segments, then fed entry by entry. It knows no consensus: it is told what is committed.
 
+mod adopting;
 mod merging;
 mod metadata;
 mod replacing;
@@ -25,6 +26,7 @@ use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentError};
 use millpond::storage::snapshot::SnapshotError;
 
+pub use self::adopting::adopt;
 pub use self::merging::merge;
 pub use self::metadata::MetadataMachine;
 pub use self::restoring::Origin;

@@ -61,6 +61,12 @@ impl SealWork {
         matches!(self, Self::Shard(job) if job.merge().is_some())
     }
 
+    /// The first and last offset of the head that it cut, and of the segments that it has merged.
+    pub fn offsets(&self) -> [Option<(Offset, Offset)>; 2] {
+        let Self::Shard(job) = self else { return [None; 2] };
+        [job.offsets(), job.merge()]
+    }
+
     /// The lowest offset that retention had left as of it.
     pub fn first_offset(&self) -> Offset {
         match self {
@@ -122,6 +128,16 @@ pub struct Written {
 }
 
 impl Written {
+    /// A head that became this segment.
+    pub fn of(segment: Arc<Segment>) -> Self {
+        Self { segment: Some(segment), merged: None }
+    }
+
+    /// The segments, in the order of [`SealWork::offsets`].
+    pub fn segments(&self) -> [Option<&Arc<Segment>>; 2] {
+        [self.segment.as_ref(), self.merged.as_ref()]
+    }
+
     /// Bytes of the records as users sent them.
     pub fn raw_bytes(&self) -> u64 {
         self.segment.as_ref().map_or(0, |segment| segment.meta().raw_bytes)

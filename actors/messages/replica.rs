@@ -8,6 +8,7 @@ use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId};
 use millpond::query::View;
 use millpond::storage::copy::Arrived;
 use millpond::storage::segment::Segment;
+use millpond::transfer::wire::Refusal;
 use ractor::RpcReplyPort;
 use serde::{Deserialize, Serialize};
 
@@ -114,6 +115,15 @@ pub enum ReplicaMessage {
     },
     /// Hand leadership to a node.
     Transfer(NodeId),
+    /// This node seems dead or cut off. A replica that follows it stands for election at once.
+    Doubted(NodeId),
+    /// A follower wants a segment that was written here.
+    Segment {
+        /// Its first and last offset.
+        offsets: (Offset, Offset),
+        /// `Busy` while it is being written.
+        reply: RpcReplyPort<Result<Arc<Segment>, Refusal>>,
+    },
     /// The scrubber saw the file of a segment whole, or put whole ones in its place.
     Repaired(Vec<Arc<Segment>>),
     /// The scrubber put a whole snapshot in the place of a damaged one, or a newer one beside it.

@@ -76,6 +76,7 @@ pub struct Metrics {
     sealed_bytes: Counter,
     seal: Histogram,
     segment_bytes: Counters<1>,
+    adopted_bytes: Counter,
     merge: Histogram,
     dropped_segments: Counter,
     dropped_bytes: Counter,
@@ -150,6 +151,7 @@ impl Metrics {
             sealed_bytes: Counter::default(),
             seal: durations(),
             segment_bytes: Family::default(),
+            adopted_bytes: Counter::default(),
             merge: durations(),
             dropped_segments: Counter::default(),
             dropped_bytes: Counter::default(),
@@ -223,6 +225,7 @@ impl Metrics {
             "Segments that retention removed",
             self.dropped_segments.clone(),
         );
+        registry.register("adopted_bytes", "Bytes of segments that a leader encoded", self.adopted_bytes.clone());
         registry.register("retention_dropped_bytes", "Bytes of their files", self.dropped_bytes.clone());
         registry.register("query_seconds", "Time of one query, by kind", self.query.clone());
         registry.register("queries", "Queries answered, by kind and status", self.queries.clone());
@@ -310,6 +313,11 @@ impl Metrics {
         self.sealed_bytes.inc_by(raw_bytes);
         self.segment_bytes.get_or_create(&[("by", "seal".into())]).inc_by(bytes);
         self.seal.observe(took.as_secs_f64());
+    }
+
+    /// A seal or a merge took so many bytes from its leader, and did not encode them.
+    pub fn adopted(&self, bytes: u64) {
+        self.adopted_bytes.inc_by(bytes);
     }
 
     /// Segments were merged to a file of so many bytes.

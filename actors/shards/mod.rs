@@ -391,8 +391,7 @@ fn sealer_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
                 replica,
                 scrubber: scrubber_seat(&site, shard),
                 folder: folder.clone(),
-                env: site.env.clone(),
-                metrics: site.metrics.clone(),
+                site: site.clone(),
             },
         )
     })

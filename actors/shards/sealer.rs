@@ -4,19 +4,24 @@
 //! became, if the seal asks for that. Encoding, proof and writing run on a worker thread. Merges have a thread of their own, so
 //! that no head waits behind one. If a segment is too damaged to be merged, the scrubber is told.
 //!
+//! On a follower it fetches the leader's blocks and only proves them. It encodes for itself where the leader is slow, gone or wrong.
+//!
 //! A restart loses the work at hand. The replica gives it out again when a new life of the sealer is there.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use millpond::class::Class;
-use millpond::id::{Index, ShardId};
+use millpond::entry::SegmentMeta;
+use millpond::id::{Index, NodeId, Offset, ShardId};
 use millpond::storage::segment::Segment;
+use tokio::time::Instant;
 
-use crate::env::{Env, Lane};
-use crate::machine::{self, MachineError, SealWork};
+use crate::env::Lane;
+use crate::machine::{self, MachineError, SealWork, Written};
 use crate::messages::{ReplicaMessage, Stage};
-use crate::metrics::Metrics;
+use crate::shards::copies::blocks::{self, Fetched};
 use crate::shards::scrubber::{ScrubberMessage, Suspect};
+use crate::site::Site;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, Own};
 
@@ -24,21 +29,30 @@ use crate::supervision::{Actor, ActorError, Address, Own};
 #[derive(Debug)]
 pub enum SealerMessage {
     /// Write the segment of this seal.
-    Seal {
-        /// What was cut.
-        work: Arc<SealWork>,
-        /// The life of the replica that waits.
-        reply: Own<ReplicaMessage>,
-    },
-    /// Merge the segments that this seal names.
-    Merge {
-        /// The index of its `Seal` entry.
-        through: Index,
-        /// They, in order.
-        segments: Vec<Arc<Segment>>,
-        /// The life of the replica that waits.
-        reply: Own<ReplicaMessage>,
-    },
+    Seal(Order),
+    /// Merge these segments, which this seal names.
+    Merge(Order, Vec<Arc<Segment>>),
+}
+
+/// One seal, as a replica gives it out.
+#[derive(Debug)]
+pub struct Order {
+    /// What was cut.
+    pub work: Arc<SealWork>,
+    /// The other node that leads the shard, if one does.
+    pub leader: Option<NodeId>,
+    /// Shared by all orders of this seal.
+    pub done: Arc<Done>,
+    /// The life of the replica that waits.
+    pub reply: Own<ReplicaMessage>,
+}
+
+/// What was written for a seal. An order that comes again must not write it again: the leader's bytes may differ from this node's, and
+/// the manifest has the hash of the first file.
+#[derive(Debug, Default)]
+pub struct Done {
+    head: OnceLock<Written>,
+    merged: OnceLock<Arc<Segment>>,
 }
 
 /// Runs one sealer.
@@ -46,7 +60,7 @@ pub enum SealerMessage {
 pub struct Sealer;
 
 /// What a sealer starts with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SealerArguments {
     /// The shard.
     pub shard: ShardId,
@@ -56,10 +70,8 @@ pub struct SealerArguments {
     pub scrubber: Address<ScrubberMessage>,
     /// The shard's folder.
     pub folder: Folder,
-    /// Disk and threads.
-    pub env: Env,
-    /// Counters.
-    pub metrics: Arc<Metrics>,
+    /// Disk, threads, links and counters.
+    pub site: Site,
 }
 
 impl Actor for Sealer {
@@ -85,13 +97,13 @@ impl Actor for Sealer {
         state: &mut SealerArguments,
     ) -> Result<(), ActorError> {
         match message {
-            SealerMessage::Seal { work, reply } => {
-                myself.detail("sealing through", work.through());
-                state.seal(work, &reply);
+            SealerMessage::Seal(order) => {
+                myself.detail("sealing through", order.work.through());
+                state.seal(order);
             }
-            SealerMessage::Merge { through, segments, reply } => {
+            SealerMessage::Merge(order, segments) => {
                 myself.detail("merging", format_args!("{} segments", segments.len()));
-                state.merge(through, segments, &reply);
+                state.merge(order, segments);
             }
         }
         Ok(())
@@ -99,49 +111,88 @@ impl Actor for Sealer {
 }
 
 impl SealerArguments {
-    fn seal(&self, work: Arc<SealWork>, reply: &Own<ReplicaMessage>) {
-        let (disk, metrics, shard) = (Arc::clone(&self.env.disk), Arc::clone(&self.metrics), self.shard);
-        self.folder.run(&self.env, Lane::Seal, reply, "sealing", move || {
-            let started = tokio::time::Instant::now();
-            let through = work.through();
-            let outcome = work.write_segment(&disk);
-            if let Ok(written) = &outcome {
-                metrics.sealed(written.raw_bytes(), written.bytes(), started.elapsed());
-                if written.bytes() > 0 {
-                    tracing::info!(%shard, index = through.0, bytes = written.bytes(), "segment written");
-                } else {
-                    tracing::debug!(%shard, index = through.0, "retention left nothing to write");
-                }
-            }
-            ReplicaMessage::SegmentWritten { through, outcome }
+    fn seal(&self, order: Order) {
+        let ([offsets, _], this) = (order.work.offsets(), self.clone());
+        let (fetching, Order { work, done, reply, .. }) = (self.fetch(&order, offsets), order);
+        self.folder.run_after(&self.site.env, Lane::Seal, &reply, "sealing", fetching, move |fetched| {
+            let outcome = once(&done.head, || this.write_head(&work, fetched));
+            ReplicaMessage::SegmentWritten { through: work.through(), outcome }
         });
     }
 
-    fn merge(&self, through: Index, segments: Vec<Arc<Segment>>, reply: &Own<ReplicaMessage>) {
-        let (disk, metrics, shard) = (Arc::clone(&self.env.disk), Arc::clone(&self.metrics), self.shard);
-        let scrubber = self.scrubber.clone();
-        self.folder.run(&self.env, Lane::Merge, reply, "merging", move || {
-            let started = tokio::time::Instant::now();
-            let merged = match machine::merge(&disk, shard, &segments) {
-                Ok(merged) => {
-                    let bytes = merged.meta().bytes;
-                    metrics.merged(bytes, started.elapsed());
-                    tracing::info!(%shard, index = through.0, segments = segments.len(), bytes, "segments merged");
-                    Ok(merged)
-                }
-                Err(error) => {
-                    told(shard, &error);
-                    let damaged = error.damaged();
-                    if let Some(offset) = damaged {
-                        // A scrubber that does not run now looks at every file soon after it starts.
-                        let _ = scrubber.cast(ScrubberMessage::Look(Suspect::Segment(offset)));
-                    }
-                    Err(damaged)
-                }
-            };
+    fn merge(&self, order: Order, segments: Vec<Arc<Segment>>) {
+        let ([_, offsets], through, this) = (order.work.offsets(), order.work.through(), self.clone());
+        let (fetching, Order { done, reply, .. }) = (self.fetch(&order, offsets), order);
+        self.folder.run_after(&self.site.env, Lane::Merge, &reply, "merging", fetching, move |fetched| {
+            let merged = once(&done.merged, || this.write_merged(through, &segments, fetched)).map_err(|error| {
+                told(this.shard, &error);
+                // A scrubber that does not run now looks at every file soon after it starts.
+                error
+                    .damaged()
+                    .inspect(|offset| drop(this.scrubber.cast(ScrubberMessage::Look(Suspect::Segment(*offset)))))
+            });
             ReplicaMessage::Merged { through, merged }
         });
     }
+
+    fn fetch(&self, order: &Order, offsets: Option<(Offset, Offset)>) -> impl Future<Output = Option<Fetched>> + use<> {
+        let (site, shard, leader, waiting) = (self.site.clone(), self.shard, order.leader, order.reply.clone());
+        async move { blocks::fetch(&site, leader?, shard, offsets?, &waiting).await }
+    }
+
+    fn write_head(&self, work: &SealWork, fetched: Option<Fetched>) -> Result<Written, MachineError> {
+        let (started, shard, index) = (Instant::now(), self.shard, work.through().0);
+        let adopted = fetched.and_then(|fetched| {
+            let SealWork::Shard(job) = work else { return None };
+            self.adopt(job.offsets()?, job.digest().ok()?, fetched)
+        });
+        let written = adopted.map(Written::of).map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
+        self.site.metrics.sealed(written.raw_bytes(), written.bytes(), started.elapsed());
+        if written.bytes() > 0 {
+            tracing::info!(%shard, index, bytes = written.bytes(), "segment written");
+        } else {
+            tracing::debug!(%shard, index, "retention left nothing to write");
+        }
+        Ok(written)
+    }
+
+    fn write_merged(
+        &self,
+        through: Index,
+        segments: &[Arc<Segment>],
+        fetched: Option<Fetched>,
+    ) -> Result<Arc<Segment>, MachineError> {
+        let (started, shard) = (Instant::now(), self.shard);
+        let all = SegmentMeta::joined(segments.iter().map(|segment| segment.meta()));
+        let adopted = all.zip(fetched).and_then(|(all, fetched)| self.adopt((all.from, all.to), all.digest, fetched));
+        let merged = adopted.map_or_else(|| machine::merge(&self.site.env.disk, shard, segments), Ok)?;
+        let bytes = merged.meta().bytes;
+        self.site.metrics.merged(bytes, started.elapsed());
+        tracing::info!(%shard, index = through.0, segments = segments.len(), bytes, "segments merged");
+        Ok(merged)
+    }
+
+    /// The leader's segment, proven and written; `None` where this node has to encode its own.
+    fn adopt(&self, offsets: (Offset, Offset), digest: u128, fetched: Fetched) -> Option<Arc<Segment>> {
+        let shard = self.shard;
+        match machine::adopt(&*self.site.env.disk, shard, offsets, digest, fetched.blocks) {
+            Ok(segment) => {
+                self.site.metrics.adopted(segment.meta().bytes);
+                tracing::debug!(%shard, "the leader's segment is proven");
+                Some(segment)
+            }
+            Err(error) => {
+                tracing::warn!(%shard, %error, "the leader's segment is not taken, this node encodes its own");
+                None
+            }
+        }
+    }
+}
+
+/// Writes something unless that was done. The folder lets one piece of work run at a time.
+fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, MachineError>) -> Result<T, MachineError> {
+    let written = done.get().cloned().map_or_else(write, Ok)?;
+    Ok(done.get_or_init(|| written).clone())
 }
 
 /// Says why segments stay as they are. What a disk refuses or has damaged happens; records that do not add up must not.

@@ -41,7 +41,27 @@ impl Folder {
         what: &'static str,
         work: impl FnOnce() -> ReplicaMessage + Send + 'static,
     ) {
-        self.tell(env, lane, waiting, ReplicaMessage::WorkPanicked(what), work);
+        let waiting = waiting.clone();
+        self.alone(env, lane, move || tell(&waiting, ReplicaMessage::WorkPanicked(what), work));
+    }
+
+    /// The same for work that waits for its input first. It has its turn meanwhile, so no later work overtakes it.
+    pub fn run_after<T: Send + 'static>(
+        &self,
+        env: &Env,
+        lane: Lane,
+        waiting: &Own<ReplicaMessage>,
+        what: &'static str,
+        input: impl Future<Output = T> + Send + 'static,
+        work: impl FnOnce(T) -> ReplicaMessage + Send + 'static,
+    ) {
+        let (env, waiting, folder) = (env.clone(), waiting.clone(), Arc::clone(&self.0));
+        let at_once = Arc::clone(&folder).try_lock_owned();
+        tokio::spawn(async move {
+            let alone = if let Ok(alone) = at_once { alone } else { folder.lock_owned().await };
+            let input = input.await;
+            hand_over(&env, lane, alone, move || tell(&waiting, ReplicaMessage::WorkPanicked(what), || work(input)));
+        });
     }
 
     /// Runs `work` on a worker thread and sends what it returns to the life that waits for it, or `panicked`. Work for a
@@ -54,27 +74,8 @@ impl Folder {
         panicked: M,
         work: impl FnOnce() -> M + Send + 'static,
     ) {
-        self.tell(env, Lane::Files, waiting, panicked, work);
-    }
-
-    fn tell<M: Send + 'static>(
-        &self,
-        env: &Env,
-        lane: Lane,
-        waiting: &Own<M>,
-        panicked: M,
-        work: impl FnOnce() -> M + Send + 'static,
-    ) {
         let waiting = waiting.clone();
-        self.alone(env, lane, move || {
-            let _guard = on_panic({
-                let waiting = waiting.clone();
-                move || drop(waiting.cast(panicked))
-            });
-            if waiting.is_current() {
-                let _ = waiting.cast(work());
-            }
-        });
+        self.alone(env, Lane::Files, move || tell(&waiting, panicked, work));
     }
 
     /// Runs `work` on a worker thread and gives back what it returns; none where it panicked, or where the life that it
@@ -99,19 +100,30 @@ impl Folder {
     /// Hands work to a pool when it is the folder's next, in the order in which it came.
     fn alone(&self, env: &Env, lane: Lane, work: impl FnOnce() + Send + 'static) {
         let folder = Arc::clone(&self.0);
-        let run = move |env: &Env, alone: OwnedMutexGuard<()>| {
-            let job = move || {
-                work();
-                drop(alone);
-            };
-            env.blocking.run(lane, Box::new(job));
-        };
         match Arc::clone(&folder).try_lock_owned() {
-            Ok(alone) => run(env, alone),
+            Ok(alone) => hand_over(env, lane, alone, work),
             Err(_) => {
                 let env = env.clone();
-                tokio::spawn(async move { run(&env, folder.lock_owned().await) });
+                tokio::spawn(async move { hand_over(&env, lane, folder.lock_owned().await, work) });
             }
         }
+    }
+}
+
+fn hand_over(env: &Env, lane: Lane, alone: OwnedMutexGuard<()>, work: impl FnOnce() + Send + 'static) {
+    let job = move || {
+        work();
+        drop(alone);
+    };
+    env.blocking.run(lane, Box::new(job));
+}
+
+fn tell<M: Send + 'static>(waiting: &Own<M>, panicked: M, work: impl FnOnce() -> M) {
+    let _guard = on_panic({
+        let waiting = waiting.clone();
+        move || drop(waiting.cast(panicked))
+    });
+    if waiting.is_current() {
+        let _ = waiting.cast(work());
     }
 }

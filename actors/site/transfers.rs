@@ -35,6 +35,7 @@ struct Shared {
     reads: Arc<Semaphore>,
     places: Arc<Semaphore>,
     seals: Arc<Semaphore>,
+    fetched: Arc<Semaphore>,
 }
 
 impl Transfers {
@@ -53,6 +54,7 @@ impl Transfers {
             reads: Arc::new(Semaphore::new(limits::TRANSFER_READS_MAX)),
             places: Arc::new(Semaphore::new(limits::TRANSFERS_RUNNING_MAX)),
             seals: Arc::new(Semaphore::new(limits::BACKUP_SEALS_MAX)),
+            fetched: Arc::new(Semaphore::new(limits::FETCHED_BYTES_MAX)),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -114,6 +116,11 @@ impl Transfers {
     /// Room for seals that backups of other nodes wait for.
     pub(crate) fn seals(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.seals)
+    }
+
+    /// Room for segments of leaders until they are proven, in bytes.
+    pub(crate) fn fetched(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.shared.fetched)
     }
 
     /// Room for copies that run.

@@ -218,6 +218,9 @@ impl ConnectorState {
                 let why = format!("{}: {error}", peer.address);
                 tracing::debug!(%node, error = %why, "peer not reached");
                 self.shared.links.unconnected(node, &why);
+                if matches!(&error, DialError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
+                    self.shared.links.gone(node);
+                }
                 if let DialError::Twin(address) = error {
                     self.shared.links.has_twin(address);
                 }

@@ -70,6 +70,7 @@ impl Inbound for Speaking {
             | Method::Tree
             | Method::Live
             | Method::Crash
+            | Method::Block
             | Method::Copies => {
                 answer.send(Err(Fault::application(body)));
             }
@@ -91,6 +92,8 @@ impl Inbound for Speaking {
     fn changed(&self, peer: NodeId, state: PeerState) {
         say(&format!("changed {peer} {state:?}"));
     }
+
+    fn doubted(&self, _: NodeId) {}
 
     fn restarted(&self, peer: NodeId, _: Boot) {
         say(&format!("restarted {peer}"));

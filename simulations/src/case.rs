@@ -390,6 +390,9 @@ pub struct Knobs {
     /// The protocols of the first writers. The others send Loki's JSON and the native form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dialects: Vec<Dialect>,
+    /// Of a thousand blocks that followers fetch, so many are rotten or hold other records.
+    #[serde(default)]
+    pub spoiled_blocks: u64,
 }
 
 /// Clients that are a burden, and what nodes may take for all that clients want.

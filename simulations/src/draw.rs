@@ -24,6 +24,7 @@ pub fn draw(seed: u64, nodes: u64) -> Case {
     knobs.merging = Some(knobs::merging(&mut Dice::new(seed, "merging")));
     knobs.burden = Some(knobs::burden(&mut Dice::new(seed, "burden")));
     knobs.dialects = knobs::dialects(&mut Dice::new(seed, "dialects"), knobs.clients);
+    knobs.spoiled_blocks = *Dice::new(seed, "lies").pick(&[0, 50, 500]);
     let drawn = faults::draw(seed, nodes, &knobs);
     let faults::Drawn { membership, mut operations, busy_ms, faults } = drawn;
     let upgrade = upgrade::draw(seed, nodes + membership.spares, busy_ms);

@@ -25,6 +25,7 @@ pub mod fuzz;
 pub mod ground;
 pub mod groups;
 pub mod history;
+pub mod lies;
 pub mod membership;
 mod memory;
 pub mod model;

@@ -1,5 +1,5 @@
 //! The network between simulated nodes: it delays, drops, repeats and reorders frames by its own random stream, and
-//! passes none where it is cut. It knows frames, not what they mean.
+//! passes none where it is cut. It knows frames; `lies` knows what some of them mean.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,8 @@ use millpond_actors::env::{Frame, PeerLink};
 use millpond_actors::links::Links;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::node::Life;
+use crate::lies;
+use crate::node::{Ending, Life};
 use crate::observe::Observed;
 
 /// A connection that was dropped is made again after this long.
@@ -50,6 +51,8 @@ struct State {
 #[derive(Clone)]
 pub struct Network {
     state: Arc<Mutex<State>>,
+    /// Of a thousand sealed blocks so many arrive spoiled.
+    spoiled: u64,
     observed: Arc<Observed>,
 }
 
@@ -61,7 +64,7 @@ impl std::fmt::Debug for Network {
 
 impl Network {
     /// A network without nodes.
-    pub fn new(seed: u64, weather: Weather, observed: Arc<Observed>) -> Self {
+    pub fn new(seed: u64, weather: Weather, spoiled: u64, observed: Arc<Observed>) -> Self {
         let state = State {
             draws: Draws::new(seed),
             weather,
@@ -70,7 +73,7 @@ impl Network {
             last: BTreeMap::new(),
             cuts: BTreeMap::new(),
         };
-        Self { state: Arc::new(Mutex::new(state)), observed }
+        Self { state: Arc::new(Mutex::new(state)), spoiled, observed }
     }
 
     /// A node is there. Where a process of it is already, the others decide between the two.
@@ -128,6 +131,19 @@ impl Network {
         };
         if let Some((life, links)) = displaced.filter(|(life, _)| life.is_alive()) {
             self.enter(&life, &links);
+        } else if !matches!(life.ending(), Ending::PowerLost) {
+            tokio::spawn(self.clone().refuse(life.node));
+        }
+    }
+
+    /// A machine whose process has ended refuses the others when they dial again.
+    async fn refuse(self, node: NodeId) {
+        sleep(REDIAL).await;
+        let ends = self.state().ends.clone();
+        for (peer, (_, links)) in &ends {
+            if !ends.contains_key(&node) && self.passes(*peer, node) && self.passes(node, *peer) {
+                links.gone(node);
+            }
         }
     }
 
@@ -235,6 +251,7 @@ impl PeerLink for Port {
         if !self.life.is_alive() || self.network.is_taken(&self.life) {
             return;
         }
+        let frame = lies::spoiled(&frame, self.network.spoiled, &mut self.network.state().draws).unwrap_or(frame);
         let fate = self.network.fate(from, to);
         self.network.observed.frame(from, to, &frame, fate.len());
         if !self.network.passes(from, to) {

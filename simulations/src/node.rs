@@ -79,7 +79,7 @@ impl Life {
         }
     }
 
-    fn ending(&self) -> Ending {
+    pub(crate) fn ending(&self) -> Ending {
         let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
         ending.clone().expect("a life that ended has its reason")
     }

@@ -21,7 +21,7 @@ use crate::trace::Trace;
 /// Violations told of one run; more say nothing new.
 const VIOLATIONS_MAX: usize = 20;
 /// Rare things that a sweep must have met, each at least once.
-pub const RARE: [&str; 61] = [
+pub const RARE: [&str; 64] = [
     "actor down",
     "actor restarted",
     "answer compared at rest",
@@ -68,6 +68,9 @@ pub const RARE: [&str; 61] = [
     "rehoming completed",
     "rehoming overlapped another fault",
     "removed node ended itself",
+    "segment of the leader refused",
+    "segment of the leader taken",
+    "segment of the leader unavailable",
     "segment sealed",
     "segments merged",
     "segments not merged",
@@ -229,6 +232,9 @@ impl Observed {
             "actor failed, it is started again" => self.saw("actor restarted"),
             "the cluster is formed" => self.saw("cluster formed"),
             "segment written" => self.saw("segment sealed"),
+            "the leader's segment is proven" => self.saw("segment of the leader taken"),
+            "the leader's segment is not taken, this node encodes its own" => self.saw("segment of the leader refused"),
+            "the leader's segment does not come" => self.saw("segment of the leader unavailable"),
             "segments merged" => self.saw("segments merged"),
             "segments cannot be merged and stay as they are" => self.saw("segments not merged"),
             "a merge does not hold what its segments do, which stay" => {

@@ -108,7 +108,7 @@ impl World {
     fn new(case: &Case, observed: Arc<Observed>) -> Self {
         let knobs = &case.knobs;
         let weather = Weather { drop: 0, repeat: 0, delay_us: knobs.latency_us, reorders: false };
-        let network = Network::new(stream(case.seed, "network"), weather, Arc::clone(&observed));
+        let network = Network::new(stream(case.seed, "network"), weather, knobs.spoiled_blocks, Arc::clone(&observed));
         let start = Instant::now();
         let membership = &case.membership;
         let nodes: Vec<Arc<Node>> = (1..=case.nodes + membership.spares)

@@ -91,3 +91,10 @@ fn a_removal_that_another_death_holds_up_takes_the_dead_replica_along() {
 fn one_wrong_clock_dates_no_syslog_message() {
     holds("syslog-dated-by-one-clock.json");
 }
+
+/// Seed 97: a node that waited outside the cluster held a journald upload for a minute, and its sender never came to another node. Now
+/// it says at once that it cannot store.
+#[test]
+fn a_node_outside_the_cluster_does_not_hold_a_sender_that_would_send_again() {
+    holds("held-outside.json");
+}

@@ -33,6 +33,50 @@ fn three_replicas_elect_one_leader_and_replicate() {
 }
 
 #[test]
+fn followers_that_both_doubt_their_leader_elect_one_of_them_without_a_tick() {
+    for (order, together) in [([2, 3], true), ([3, 2], true), ([2, 3], false), ([3, 2], false)] {
+        for (behind, winner) in [(None, 2), (Some(2), 3), (Some(3), 2)] {
+            let mut world = World::led();
+            behind.into_iter().for_each(|at| world.isolate(at));
+            world.propose(1, 1, "a");
+            world.run();
+            world.heal();
+            world.isolate(1);
+            for at in order {
+                world.step(id(at), Event::Campaign);
+                if !together {
+                    world.run();
+                }
+            }
+            world.run();
+            assert_eq!(world.replica(winner).role(), Role::Leader, "{order:?} {together} {behind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_preferred_rival_that_reaches_no_majority_does_not_hold_up_the_one_that_does() {
+    let mut world = World::new(5, 1);
+    world.step(id(5), Event::Campaign);
+    world.tick(limits::HEARTBEAT_TICKS);
+    [4, 5].into_iter().for_each(|at| world.isolate(at));
+    world.part(&[id(1)], &[id(3)]);
+    (1..=3).for_each(|at| world.step(id(at), Event::Campaign));
+    world.tick(6 * limits::ELECTION_TICKS);
+    assert_eq!(world.replica(2).role(), Role::Leader);
+}
+
+#[test]
+fn one_follower_that_doubts_a_living_leader_does_not_depose_it() {
+    let mut world = World::led();
+    let term = world.replica(1).term();
+    world.step(id(2), Event::Campaign);
+    world.run();
+    world.tick(limits::HEARTBEAT_TICKS);
+    assert_eq!((world.replica(2).leader(), world.replica(2).term()), (Some(id(1)), term));
+}
+
+#[test]
 fn who_answers_is_active_at_every_tick_and_who_does_not_is_active_no_more() {
     let mut world = World::led();
     world.tick(2 * limits::ELECTION_TICKS);

@@ -126,6 +126,8 @@ wire! {
         Crash = 14,
         /// Say how far the copies are that come to the node there.
         Copies = 15,
+        /// Read a block of a segment that the leader there has sealed or merged.
+        Block = 16,
     }
 }
 

@@ -15,6 +15,8 @@ pub enum Event {
     Tick,
     /// The transport has a fresh connection; what was on its way on an older one is lost.
     Opened,
+    /// The connection has closed, and the peer's address refuses a new one: its process has ended.
+    Gone,
     /// What this node says about itself from now on.
     Hello(Bytes),
     /// The answer to `Effect::Judge`.
@@ -107,6 +109,8 @@ pub enum Effect {
     Changed(State),
     /// The peer's process is another than before.
     Restarted(Boot),
+    /// The peer may lead nothing any more: it is gone, silent, or a new process.
+    Doubted,
     /// Nothing was heard for too long: drop the connection, so that a fresh one can be made.
     Reconnect,
     /// A Raft message was dropped for want of room or of a peer.
@@ -140,7 +144,7 @@ pub enum State {
     Connecting,
     /// Both ends accepted each other.
     Connected,
-    /// Silent for longer than `LINK_SUSPECT_AFTER`.
+    /// Silent for longer than `LINK_SUSPECT_AFTER`, or gone.
     Suspected,
     /// One end did not accept the other's hello.
     Refused {

@@ -38,8 +38,8 @@ use outgoing::{Cut, Letter, Outgoing, RAFT_PREFIX_BYTES};
 
 use crate::id::{Boot, NodeId};
 use crate::limits::{
-    CALLS_WAITING_MAX, FAULT_BYTES_MAX, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, HELLO_EVERY, LINK_HEARTBEAT,
-    LINK_SUSPECT_AFTER, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX,
+    CALLS_WAITING_MAX, FAULT_BYTES_MAX, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, HELLO_EVERY, LINK_DOUBT_AFTER,
+    LINK_HEARTBEAT, LINK_SUSPECT_AFTER, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX,
 };
 
 /// What this end thinks of the peer's hello.
@@ -94,6 +94,9 @@ pub struct Link {
     hello: Bytes,
     now: Duration,
     heard: Duration,
+    /// The ticks since then, added up. A late one counts as one in time, so a pause of this node is not held against the peer.
+    silence: Duration,
+    ticked: Duration,
     heartbeat: Duration,
     heartbeats: u32,
     sequence: u64,
@@ -127,6 +130,8 @@ impl Link {
             hello,
             now: Duration::ZERO,
             heard: Duration::ZERO,
+            silence: Duration::ZERO,
+            ticked: Duration::ZERO,
             heartbeat: Duration::ZERO,
             heartbeats: 0,
             sequence: 0,
@@ -155,6 +160,11 @@ impl Link {
                 }
                 self.send_heartbeat(effects);
             }
+            Event::Gone if self.state == State::Connected => {
+                self.change(State::Suspected, effects);
+                effects.push(Effect::Doubted);
+            }
+            Event::Gone => {}
             Event::Hello(hello) if hello == self.hello => {}
             Event::Hello(hello) => {
                 self.hello = hello;
@@ -226,6 +236,11 @@ impl Link {
     }
 
     fn tick(&mut self, effects: &mut Vec<Effect>) {
+        let was_trusted = self.silence < LINK_DOUBT_AFTER;
+        self.silence += (self.now - std::mem::replace(&mut self.ticked, self.now)).min(LINK_HEARTBEAT);
+        if was_trusted && self.silence >= LINK_DOUBT_AFTER && self.peer.is_some() {
+            effects.push(Effect::Doubted);
+        }
         let silent = self.peer.is_some() && self.now.saturating_sub(self.heard) > LINK_SUSPECT_AFTER;
         if silent && self.state != State::Suspected {
             self.change(State::Suspected, effects);
@@ -258,7 +273,7 @@ impl Link {
             sent = peer.incoming.received.map(|received| received + taken);
         }
         peer.incoming.count(header.lane, sent);
-        self.heard = self.now;
+        (self.heard, self.silence) = (self.now, Duration::ZERO);
         self.counters.frames_received += 1;
         self.counters.bytes_received += payload.len() as u64;
         if header.heard == self.life {
@@ -308,7 +323,7 @@ impl Link {
         self.heard = self.now;
         self.change(State::Connecting, effects);
         if known.is_some_and(|known| known.boot != life.boot) {
-            effects.push(Effect::Restarted(life.boot));
+            effects.extend([Effect::Restarted(life.boot), Effect::Doubted]);
         }
         self.send_heartbeat(effects);
         Ok(())

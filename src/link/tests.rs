@@ -23,6 +23,7 @@ struct End {
     link: Link,
     events: Vec<State>,
     restarts: usize,
+    doubts: usize,
     /// Raft messages that came, by the number they start with, and how often.
     came: BTreeMap<u64, usize>,
     outcomes: BTreeMap<u64, Result<Bytes, CallFailure>>,
@@ -48,7 +49,7 @@ fn end(index: usize, incarnation: u64) -> End {
     let (node, peer) = (NodeId(index as u64 + 1), NodeId(2 - index as u64));
     let life = Life { boot: Boot(7), incarnation };
     let link = Link::new(node, peer, life, Bytes::from_static(b"hello"), LINK_CREDIT_BYTES);
-    End { link, events: vec![], restarts: 0, came: BTreeMap::new(), outcomes: BTreeMap::new(), dropped: 0 }
+    End { link, events: vec![], restarts: 0, doubts: 0, came: BTreeMap::new(), outcomes: BTreeMap::new(), dropped: 0 }
 }
 
 impl World {
@@ -102,6 +103,7 @@ impl World {
                         | Method::Tree
                         | Method::Live
                         | Method::Crash
+                        | Method::Block
                         | Method::Copies => Err(Fault::application(body)),
                     };
                     later.extend([Event::Answer { life, call, outcome }, Event::Flush]);
@@ -111,6 +113,7 @@ impl World {
                 }
                 Effect::Changed(state) => self.ends[at].events.push(state),
                 Effect::Restarted(_) => self.ends[at].restarts += 1,
+                Effect::Doubted => self.ends[at].doubts += 1,
                 Effect::Dropped { .. } => self.ends[at].dropped += 1,
                 Effect::Reconnect | Effect::Rejected(_) => {}
             }
@@ -219,6 +222,29 @@ fn the_refused_end_learns_why() {
     world.carry();
     let reason = "blank store".to_owned();
     assert_eq!(*world.ends[0].link.state(), State::Refused { by_us: false, reason });
+}
+
+#[test]
+fn a_silent_peer_is_doubted_once_before_it_is_suspected() {
+    let mut world = connected();
+    world.pass(10 * LINK_SUSPECT_AFTER);
+    assert_eq!(world.ends[0].doubts, 0);
+    world.faults.lose = 100;
+    world.pass(LINK_DOUBT_AFTER);
+    assert!(world.ends[0].doubts == 1 && world.connected());
+    world.pass(10 * LINK_SUSPECT_AFTER);
+    assert_eq!(world.ends[0].doubts, 1);
+}
+
+#[test]
+fn a_peer_that_is_said_to_be_gone_is_suspected_at_once_and_until_it_is_heard() {
+    let mut world = connected();
+    world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
+    world.step(0, Event::Gone);
+    assert_eq!((world.ends[0].doubts, &world.ends[0].outcomes[&1]), (1, &Err(CallFailure::Unknown)));
+    assert_eq!(*world.ends[0].link.state(), State::Suspected);
+    world.pass(2 * LINK_HEARTBEAT);
+    assert!(world.connected());
 }
 
 #[test]

@@ -7,6 +7,7 @@
 
 mod command;
 mod error;
+mod fetched;
 mod head;
 mod keys;
 mod merge;
@@ -29,6 +30,7 @@ use streams::Streams;
 
 pub use command::{Command, SubBatch};
 pub use error::ShardError;
+pub use fetched::prove_fetched;
 pub use head::{HeadBatch, HeadView, Taken};
 pub use merge::merge;
 pub use seal::{Proof, SealJob, SealedBlock};

@@ -21,6 +21,9 @@ pub enum TransferError {
     /// A manifest that no snapshot can have.
     #[error("a manifest contradicts itself: {0}")]
     Manifest(&'static str),
+    /// A block does not have its checksum.
+    #[error("a block was damaged on its way")]
+    DamagedBlock,
 }
 
 impl TransferError {
@@ -28,7 +31,7 @@ impl TransferError {
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {
-            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) => Class::Refuse,
+            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) | Self::DamagedBlock => Class::Refuse,
         }
     }
 }

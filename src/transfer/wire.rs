@@ -1,4 +1,4 @@
-//! What nodes say to each other when a snapshot is copied, byte by byte.
+//! What nodes say to each other when a snapshot or a segment is copied, byte by byte.
 //!
 //! Every message but a piece is one version byte, now 1, and one MessagePack value: structures as arrays, `hash` and
 //! `digest` as 16 bytes of binary, the highest first.
@@ -10,12 +10,15 @@
 //! chunk request      [shard u32, lease u64, file, offset u64, length u32]
 //!                    file: the string "Snapshot", or {"Segment": [from, to]}
 //! chunk answer       the bytes of the file, nothing before or behind them
+//! block request      [shard u32, [from, to], block u32]
+//! block answer       [blocks u32, file bytes u64, xxh3-64 of the block, block]: the first two of the whole segment
 //! refusal            the detail of an application fault: "NoSnapshot", "Gone", "Busy", or {"Failed": text}
 //! ```
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::TransferError;
 use crate::entry::{Position, SegmentMeta, segment_name};
@@ -92,6 +95,28 @@ pub struct ChunkRequest {
     pub length: u32,
 }
 
+/// A leader is asked for a block of a segment that it seals or merges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockRequest {
+    /// The shard.
+    pub shard: ShardId,
+    /// The first and the last offset of the segment.
+    pub offsets: (Offset, Offset),
+    /// The number of the block, from 0.
+    pub block: usize,
+}
+
+/// One block of a leader's segment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Block {
+    /// How many blocks the segment has.
+    pub blocks: usize,
+    /// The length of its file.
+    pub file_bytes: u64,
+    /// The block.
+    pub bytes: Bytes,
+}
+
 /// Why a source gives nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
@@ -99,7 +124,7 @@ pub enum Refusal {
     NoSnapshot,
     /// It does not know the lease, or does not have the file any more: a new manifest is needed.
     Gone,
-    /// It keeps files for too many others.
+    /// It keeps files for too many others, or still writes the segment.
     Busy,
     /// Anything else, for people to read.
     Failed(String),
@@ -180,6 +205,42 @@ impl ChunkRequest {
     }
 }
 
+impl BlockRequest {
+    /// Its bytes.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        decode(bytes)
+    }
+}
+
+impl Block {
+    /// Its bytes. The checksum also covers the block's indexes, which decoding its records does not read.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(&(self.blocks, self.file_bytes, xxh3_64(&self.bytes), serde_bytes::Bytes::new(&self.bytes)))
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// It cannot be read, or was damaged on its way.
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        let (blocks, file_bytes, sum, bytes): (_, _, u64, serde_bytes::ByteBuf) = decode(bytes)?;
+        if xxh3_64(&bytes) != sum {
+            return Err(TransferError::DamagedBlock);
+        }
+        Ok(Self { blocks, file_bytes, bytes: bytes.into_vec().into() })
+    }
+}
+
 impl Refusal {
     /// Its bytes, no more than a fault may carry.
     #[must_use]
@@ -234,6 +295,17 @@ mod tests {
     fn file() -> impl Strategy<Value = File> {
         let segment = any::<[u64; 2]>().prop_map(|[from, to]| File::Segment { from: Offset(from), to: Offset(to) });
         prop_oneof![Just(File::Snapshot), segment]
+    }
+
+    #[test]
+    fn no_turned_bit_gives_another_block() {
+        let block = Block { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
+        assert_eq!(Block::decode(&block.encode()).unwrap(), block);
+        for bit in 0..8 * block.encode().len() {
+            let mut rotten = block.encode().to_vec();
+            rotten[bit / 8] ^= 1 << (bit % 8);
+            assert!(!Block::decode(&rotten).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
+        }
     }
 
     proptest! {

@@ -621,3 +621,10 @@ pub fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     found.sort();
     found
 }
+
+/// The value of a counter of a node; 0 where it has none yet.
+pub async fn metric(world: &World, node: u64, name: &str) -> u64 {
+    let text = world.get(node, "/metrics").await.text();
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or(0)
+}

@@ -1,4 +1,4 @@
-//! SIGKILL of a leader under load, several times: the time until acknowledged writes to its shards resume.
+//! SIGKILL or SIGSTOP of a leader under load, several times: the time until acknowledged writes to its shards resume.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,13 +20,16 @@ const WARM: Duration = Duration::from_secs(2);
 /// Writes that have not resumed by then have not resumed.
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Time for a restarted node to lead again before another is chosen.
-const LEAD_WITHIN: Duration = Duration::from_secs(10);
+const LEAD_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
     /// How many kills
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
+    /// Stop the leader with SIGSTOP, as if its machine fell silent. Node 1 takes all writes and is spared
+    #[arg(long)]
+    silent: bool,
     #[command(flatten)]
     pub(super) common: Common,
 }
@@ -36,7 +39,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(ATTEMPT);
     let mut cluster = start(&scratch, 3, 16, &client).await?;
-    let traffic = Traffic::learn(lines, client.clone(), cluster.urls()).await?;
+    let urls = if args.silent { vec![cluster.nodes[0].url.clone()] } else { cluster.urls() };
+    let traffic = Traffic::learn(lines, client.clone(), urls).await?;
     let mut writers = traffic.start(Pressure {
         writers_per_shard: 1,
         request_bytes: 16 << 10,
@@ -46,8 +50,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let (mut worst, mut every) = (Vec::new(), Vec::new());
     for round in 0..args.rounds {
         sleep(WARM).await;
-        let (victim, led) = choose(&cluster, &client, &traffic, round).await?;
-        cluster.node(victim).kill()?;
+        let (victim, led) = choose(&cluster, &client, &traffic, round, u64::from(args.silent)).await?;
+        if args.silent { cluster.node(victim).freeze() } else { cluster.node(victim).kill() }?;
         let at = Instant::now();
         let pauses = resume(&traffic, &led, at).await?;
         eprintln!(
@@ -58,7 +62,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         );
         worst.extend(pauses.last().copied());
         every.extend(pauses);
-        cluster.node(victim).start()?;
+        if args.silent { cluster.node(victim).thaw() } else { cluster.node(victim).start() }?;
         wait_ready(cluster.node(victim), &client, READY_WITHIN).await?;
         while let Some(writer) = writers.try_join_next() {
             writer.context("a writer")??;
@@ -70,7 +74,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     }
     worst.sort_unstable();
     every.sort_unstable();
-    let bench = format!("failover, 3 nodes, 16 shards, {} kills", args.rounds);
+    let bench =
+        format!("failover, 3 nodes, 16 shards, {} {}", args.rounds, if args.silent { "stops" } else { "kills" });
     let mut report = Report::new(bench, format!("{what}, one request of 16 KiB at a time to every shard"));
     report.milliseconds("last shard resumed, median of kills", quantile(&worst, 0.5));
     report.milliseconds("last shard resumed, worst kill", worst.last().copied().unwrap_or_default());
@@ -81,18 +86,19 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// The node to kill, each in turn as far as it leads anything, and the shards it leads.
+/// The node to kill, each in turn as far as it leads anything, and the shards it leads. The first nodes may be spared.
 async fn choose(
     cluster: &LocalCluster,
     client: &Client,
     traffic: &Traffic,
     round: u64,
+    spared: u64,
 ) -> Result<(u64, BTreeSet<u32>)> {
     let of = traffic.shards();
     let deadline = Instant::now() + LEAD_WITHIN;
     let mut turn = round;
     loop {
-        let wanted = turn % cluster.nodes.len() as u64 + 1;
+        let wanted = turn % (cluster.nodes.len() as u64 - spared) + spared + 1;
         let views = observe::shards(client, &cluster.nodes[0].url).await?;
         let led: BTreeSet<u32> = views
             .iter()

@@ -124,6 +124,9 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     };
     report.figure("of it until the last acknowledgement", cpu_acknowledged.as_secs_f64() / gb, "s/GB");
     report.figure("baseline: decode only", decode_cost, "s/GB");
+    let zstd_cost = zstd_only(&lines)?;
+    report.figure("baseline: zstd -3 of the lines on one core", zstd_cost, "s/GB");
+    report.figure("processor time of all nodes over that of zstd", cpu.as_secs_f64() / gb / zstd_cost, "");
     let mut sorted = loaded.latencies;
     sorted.sort_unstable();
     report.milliseconds("latency of a push, p50", quantile(&sorted, 0.5));
@@ -209,6 +212,19 @@ pub(super) async fn load(
     let took = began.elapsed();
     bar.finish_and_clear();
     Ok(Loaded { took, line_bytes, latencies })
+}
+
+/// Seconds that zstd takes for a GB of these lines at level 3, the median of five runs.
+fn zstd_only(lines: &[Line]) -> Result<f64> {
+    let text: String = lines.iter().flat_map(|line| [line.text.as_str(), "\n"]).collect();
+    let mut times = [Duration::ZERO; 5];
+    for time in &mut times {
+        let began = Instant::now();
+        zstd::stream::copy_encode(text.as_bytes(), std::io::sink(), 3)?;
+        *time = began.elapsed();
+    }
+    times.sort_unstable();
+    Ok(quantile(&times, 0.5).as_secs_f64() * 1e9 / text.len() as f64)
 }
 
 /// Time on one core to undo snappy and walk the protobuf of every push, and nothing else.

@@ -45,7 +45,7 @@ pub fn chunk(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
     }
 }
 
-fn run(site: &Site, answer: Answer, work: impl FnOnce() -> Result<Bytes, Refusal> + Send + 'static) {
+pub(super) fn run(site: &Site, answer: Answer, work: impl FnOnce() -> Result<Bytes, Refusal> + Send + 'static) {
     let Ok(place) = site.transfers.reads().try_acquire_owned() else {
         answer.send(Err(Fault::of(FaultCode::Overloaded)));
         return;

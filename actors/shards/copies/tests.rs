@@ -78,6 +78,7 @@ impl Inbound for Desk {
             | Method::Tree
             | Method::Live
             | Method::Crash
+            | Method::Block
             | Method::Copies => drop(answer),
         }
     }
@@ -95,6 +96,8 @@ impl Inbound for Desk {
     }
 
     fn changed(&self, _: NodeId, _: PeerState) {}
+
+    fn doubted(&self, _: NodeId) {}
 
     fn restarted(&self, _: NodeId, _: Boot) {}
 }

@@ -228,6 +228,12 @@ impl ReplicaState {
                 Ok(())
             }
             ReplicaMessage::Transfer(node) => self.transfer(node),
+            ReplicaMessage::Doubted(node) if self.leader() == Some(node) => self.advance(Event::Campaign),
+            ReplicaMessage::Doubted(_) => Ok(()),
+            ReplicaMessage::Segment { offsets, reply } => {
+                drop(reply.send(self.segment(offsets)));
+                Ok(())
+            }
             ReplicaMessage::Repaired(segments) => {
                 if let Some(machine) = &mut self.machine {
                     machine.replace(&segments);

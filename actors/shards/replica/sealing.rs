@@ -1,6 +1,6 @@
 //! How a replica seals:
 //! 1. The leader proposes, and every replica cuts its head at the entry that says so.
-//! 2. The sealer writes the segment, and the snapshotter the snapshot that names it.
+//! 2. The sealer writes the segment, on a follower from the leader's blocks. The snapshotter writes the snapshot that names it.
 //! 3. Only then does the head let go of the records, and the log forget them.
 //!
 //! Seals are carried out one after the other, in the order of the log. A sealer or snapshotter that was restarted is given the oldest
@@ -18,6 +18,7 @@ use millpond::consensus::{Event, Role};
 use millpond::id::{Index, Offset};
 use millpond::limits;
 use millpond::storage::segment::Segment;
+use millpond::transfer::wire::Refusal;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ use super::{ReplicaArguments, ReplicaState};
 use crate::machine::{MachineError, SealWork, Written};
 use crate::messages::append::AppendReply;
 use crate::messages::{ReplicaMessage, Stage};
-use crate::shards::sealer::SealerMessage;
+use crate::shards::sealer::{Done, Order, SealerMessage};
 use crate::shards::snapshotter::SnapshotterMessage;
 use crate::supervision::ActorError;
 
@@ -37,11 +38,12 @@ pub(super) struct Seal {
     to_merge: Option<Vec<Arc<Segment>>>,
     /// A worker has it at its present stage; it is not given out twice.
     given: bool,
+    done: Arc<Done>,
 }
 
 impl Seal {
     pub(super) fn new(work: Arc<SealWork>) -> Self {
-        Self { work, written: None, to_merge: None, given: false }
+        Self { work, written: None, to_merge: None, given: false, done: Arc::default() }
     }
 
     fn stage(&self, is_metadata: bool) -> Stage {
@@ -134,6 +136,7 @@ impl ReplicaState {
 
     /// Gives the oldest seal to whoever must act on it next. A worker that is not there now says when it starts.
     pub(super) fn carry_on_sealing(&mut self) {
+        let leader = self.leader().filter(|leader| *leader != self.arguments.env.node);
         let is_metadata = self.arguments.sealer.is_none();
         let (Some(seal), Some(machine), Some(core)) = (self.seals.front_mut(), &mut self.machine, &self.core) else {
             return;
@@ -142,11 +145,12 @@ impl ReplicaState {
             return;
         }
         let (work, reply) = (Arc::clone(&seal.work), self.myself.clone());
+        let order = |work, reply| Order { work, leader, done: Arc::clone(&seal.done), reply };
         seal.given = match (seal.stage(is_metadata), &self.arguments.sealer) {
-            (Stage::Segment, Some(sealer)) => sealer.cast(SealerMessage::Seal { work, reply }).is_ok(),
+            (Stage::Segment, Some(sealer)) => sealer.cast(SealerMessage::Seal(order(work, reply))).is_ok(),
             (Stage::Merge, Some(sealer)) => {
                 let segments = seal.to_merge.clone().expect("it is at this stage");
-                sealer.cast(SealerMessage::Merge { through: work.through(), segments, reply }).is_ok()
+                sealer.cast(SealerMessage::Merge(order(work, reply), segments)).is_ok()
             }
             (Stage::Segment | Stage::Merge, None) | (Stage::Snapshot, _) => {
                 let (manifest, replaced) = machine.manifest(seal.written.as_ref());
@@ -157,6 +161,18 @@ impl ReplicaState {
                 self.arguments.snapshotter.cast(write).is_ok()
             }
         };
+    }
+
+    /// A segment that a follower asks for. Only a leader says that it is still to come, so no two replicas wait for each other.
+    pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, Refusal> {
+        let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
+        let of_seal = |seal: &Seal| {
+            let at = seal.work.offsets().iter().position(|of| *of == Some(offsets))?;
+            let written = seal.written.as_ref().and_then(|written| written.segments()[at]);
+            Some(written.cloned().ok_or(if leads { Refusal::Busy } else { Refusal::Gone }))
+        };
+        let registered = self.machine.as_ref().and_then(|machine| machine.segment(offsets));
+        registered.map(Ok).or_else(|| self.seals.iter().find_map(of_seal)).unwrap_or(Err(Refusal::Gone))
     }
 
     /// Whether a worker is at work in the group's folder.

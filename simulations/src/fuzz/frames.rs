@@ -502,6 +502,7 @@ impl Ends {
                     | Effect::Restarted(_)
                     | Effect::Reconnect
                     | Effect::Dropped { .. }
+                    | Effect::Doubted
                     | Effect::Rejected(_) => {}
                 }
             }

@@ -12,6 +12,7 @@
 
 mod members;
 mod offers;
+mod rivals;
 mod start;
 mod status;
 
@@ -90,6 +91,8 @@ pub struct Replica {
     given: Index,
     /// Its leader's word to stand at once, which it cannot follow yet.
     summons: Option<Message>,
+    /// Ticks for which the rule of `rivals` still holds.
+    rivalry_ticks: usize,
 }
 
 impl fmt::Debug for Replica {
@@ -139,6 +142,7 @@ impl Replica {
             offered: None,
             given: applied,
             summons: None,
+            rivalry_ticks: 0,
         };
         replica.told.0 = replica.role();
         replica.draw_timeout();
@@ -179,12 +183,7 @@ impl Replica {
                     self.raw.transfer_leader(to.0);
                 }
             }
-            Event::Campaign => {
-                if self.raw.raft.promotable() && self.may_stand() {
-                    // raft-rs answers a campaign of its own with an error only for foreign messages.
-                    self.raw.campaign().expect("a local message is always taken");
-                }
-            }
+            Event::Campaign => self.stand(),
             Event::SnapshotWritten { through } => self.snapshot_written(through),
             Event::Trim { through } => self.trim(through, effects),
             Event::Evict { through } => {
@@ -203,6 +202,7 @@ impl Replica {
             self.raw.tick();
         }
         self.tick_offers();
+        self.rivalry_ticks = self.rivalry_ticks.saturating_sub(1);
         for ticket in self.reads.tick() {
             effects.push(Effect::ReadLost { ticket, why: ReadLoss::Late });
         }
@@ -246,13 +246,13 @@ impl Replica {
         match kind {
             MessageKind::Snapshot => return self.receive_offer(message, effects),
             MessageKind::TimeoutNow => return self.summoned(message),
+            MessageKind::RequestPreVote => return self.asked_for_pre_vote(message),
             MessageKind::HeartbeatResponse => self.heard_commit(from, message.commit),
             MessageKind::Append
             | MessageKind::AppendResponse
             | MessageKind::RequestVote
             | MessageKind::RequestVoteResponse
             | MessageKind::Heartbeat
-            | MessageKind::RequestPreVote
             | MessageKind::RequestPreVoteResponse => {}
         }
         self.step_raft(message)

@@ -1,0 +1,40 @@
+//! Segments of blocks that the leader encoded. Nothing is written before all of them are proven.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use millpond::id::{Offset, ShardId};
+use millpond::shard::{SealedBlock, prove_fetched};
+use millpond::storage::disk::Disk;
+use millpond::storage::segment::{Segment, SegmentWriter};
+
+use super::{Machine, MachineError};
+
+impl Machine {
+    /// The registered segment with this first and last offset.
+    pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
+        let Self::Shard(machine) = self else { return None };
+        let at = machine.segments.binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
+        at.ok().map(|at| Arc::clone(&machine.segments[at]))
+    }
+}
+
+/// Writes the segment of these offsets, if the blocks hold records of this digest; blocking.
+///
+/// # Errors
+/// What the disk or the proof says; nothing is to be registered then.
+pub fn adopt(
+    disk: &dyn Disk,
+    shard: ShardId,
+    offsets: (Offset, Offset),
+    digest: u128,
+    blocks: Vec<Bytes>,
+) -> Result<Arc<Segment>, MachineError> {
+    let blocks = prove_fetched(shard, offsets, digest, blocks)?;
+    let mut writer = SegmentWriter::create(disk, shard, offsets.0)?;
+    for SealedBlock { bytes, summary, streams } in blocks {
+        writer.push(&bytes, summary, &streams)?;
+    }
+    let meta = writer.finish(digest)?;
+    Ok(Arc::new(Segment::open(disk, shard, &meta)?))
+}

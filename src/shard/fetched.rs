@@ -1,0 +1,25 @@
+//! Proves blocks that another replica sealed or merged. They are held to what this replica knows by itself, as its own would be.
+
+use bytes::Bytes;
+
+use super::ShardError;
+use super::seal::{Digest, SealedBlock, prove};
+use crate::id::{Offset, ShardId};
+
+/// Decodes the blocks of a segment. They must hold the records from the first to the last of `offsets`, which have this digest. Blocking.
+///
+/// # Errors
+/// A block does not decode, or the records are others.
+pub fn prove_fetched(
+    shard: ShardId,
+    (from, to): (Offset, Offset),
+    digest: u128,
+    blocks: Vec<Bytes>,
+) -> Result<Vec<SealedBlock>, ShardError> {
+    let (mut found, rows) = (Digest::default(), to.0 - from.0 + 1);
+    let blocks = blocks.into_iter().map(|bytes| prove(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
+    if found.rows == rows && (found.sum == digest || mutant!(FetchedOnlyCounted)) {
+        return Ok(blocks);
+    }
+    Err(ShardError::Unproven { shard, rows, expected: digest, found_rows: found.rows, found: found.sum })
+}
