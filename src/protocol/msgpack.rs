@@ -152,7 +152,7 @@ impl Cursor<'_> {
 
     fn pair(&mut self, depth: usize) -> Option<(Text, Option<Any>)> {
         // A key holds no further values: maps as keys would double their escapes with each level.
-        Some((self.any(JSON_DEPTH_MAX)?.map(|name| name.text).unwrap_or_default(), self.any(depth)?))
+        Some((self.any(depth.max(JSON_DEPTH_MAX))?.map(|name| name.text).unwrap_or_default(), self.any(depth)?))
     }
 
     /// Adds the pairs of a map to a document.

@@ -61,6 +61,16 @@ fn documents_before_and_behind_an_odd_item_are_taken_once() {
     }
 }
 
+/// Input 651334 of the fuzz target `forward` overflowed the stack.
+#[test]
+fn fluent_records_that_nest_without_end_are_refused_also_in_their_keys() {
+    for (open, close) in [(&b"\x81"[..], &b"\x01"[..]), (b"\x81\x01", b""), (b"\x81\x91", b"\x01")] {
+        let body = [&b"\x93\xa1t\x00"[..], &open.repeat(100_000), b"\x01", &close.repeat(100_000)].concat();
+        let intake = decode(BodyKind::Forward, body).unwrap();
+        assert_eq!((intake.accepted, intake.refusals.total()), (0, 1));
+    }
+}
+
 #[test]
 fn a_syslog_text_that_is_too_long_is_cut_and_says_so() {
     let (_, record) = only(BodyKind::Syslog, format!("<38>x{}", "ü".repeat(LINE_BYTES_MAX)));
