@@ -155,7 +155,6 @@ fn sealed(data: &Path, shard: u32) -> Vec<PathBuf> {
     files(&shard_folder(data, shard), ".blocks")
 }
 
-/// One of the numbers that a node shows; 0 where it shows none of that name.
 const REPAIRED: &str = "millpond_repairs_total{outcome=\"repaired\"}";
 
 async fn repaired(world: &World, node: u64, files: u64) {
@@ -207,7 +206,9 @@ async fn files_that_are_damaged_under_a_running_node_are_repaired_when_they_are_
 async fn files_that_are_damaged_under_a_stopped_node_are_repaired_soon_after_its_start() {
     let mut world = World::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 3).await;
-    world.cluster.node(2).kill().unwrap();
+    // The others must not seal without it. It would then copy their snapshot, which mends the files before the scrubber looks.
+    [1, 3, 2].into_iter().for_each(|node| world.cluster.node(node).kill().unwrap());
+    world.cluster.set_settings("").unwrap();
     let harmed = sealed(&world.cluster.node(2).data, shard);
     flip_bit(&harmed[0], harmed[0].metadata().unwrap().len() / 2);
     OpenOptions::new().write(true).open(&harmed[1]).unwrap().set_len(4_000).unwrap();
