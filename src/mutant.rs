@@ -119,6 +119,10 @@ pub enum Mutant {
     /// A follower counts the records of its leader's segment and does not compare them. It keeps lines that nobody sent. Seen when a
     /// leader lies.
     FetchedOnlyCounted,
+    /// A follower refuses its leader's segment and does not encode its own. Its head goes all the same. Seen when a leader lies.
+    RefusedNotSealed,
+    /// A merge gives every line of a template the values of the first. Seen by the proof of any merge.
+    MergeRepeatsValues,
     /// What was gathered for a query stays counted as held when its client leaves before the answer. The memory for queries grows
     /// less with each, until none is left. Seen when a client leaves while its query runs, by whoever looks at what queries hold once
     /// there are none.
@@ -188,7 +192,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// Every mutant, in the order of [`NAMES`].
-const ALL: [Mutant; 54] = [
+const ALL: [Mutant; 56] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -219,6 +223,8 @@ const ALL: [Mutant; 54] = [
     RemovedWhileJoint,
     NeighbourMergedAway,
     FetchedOnlyCounted,
+    RefusedNotSealed,
+    MergeRepeatsValues,
     LeftQueryHeld,
     LastFrameHeld,
     UpgradeUnawaited,
@@ -277,6 +283,8 @@ pub const NAMES: &[&str] = &[
     "removed-while-joint",
     "neighbour-merged-away",
     "fetched-only-counted",
+    "refused-not-sealed",
+    "merge-repeats-values",
     "left-query-held",
     "last-frame-held",
     "upgrade-unawaited",

@@ -15,8 +15,8 @@ pub struct Text(Bytes);
 impl Text {
     /// Takes the bytes as text; `None` where they are not UTF-8.
     pub fn from_utf8(bytes: Bytes) -> Option<Self> {
-        std::str::from_utf8(&bytes).ok()?;
-        Some(Self(bytes))
+        // ASCII is told faster, above all in short texts.
+        (bytes.is_ascii() || std::str::from_utf8(&bytes).is_ok()).then_some(Self(bytes))
     }
 
     /// Text that lives as long as the program; costs nothing to clone.
@@ -156,7 +156,9 @@ fn count(len: usize) -> [u8; 4] {
     u32::try_from(len).expect("labels and their texts are far below 4 GiB").to_le_bytes()
 }
 
-fn put_text(into: &mut Vec<u8>, text: &str) {
+/// Appends a u32 length and the bytes.
+#[inline]
+pub(crate) fn put_text(into: &mut Vec<u8>, text: &str) {
     into.extend_from_slice(&count(text.len()));
     into.extend_from_slice(text.as_bytes());
 }

@@ -37,7 +37,7 @@ fn forged(block: Bytes, draws: &mut Draws) -> Option<Bytes> {
             &rows.streams()[rows.stream_indexes()[row] as usize],
             if row == wrong { "forged" } else { rows.line(row) },
         );
-        let metadata = rows.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let metadata = rows.metadata_bytes(row);
         encoder.push(stream, rows.offset(row), rows.timestamp(row), line.as_bytes(), metadata);
     }
     Some(encoder.finish())

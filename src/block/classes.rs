@@ -239,7 +239,7 @@ impl<'a> Telling<'a> {
 }
 
 /// How often each byte comes.
-pub(super) fn histogram(bytes: &[u8]) -> [u32; 256] {
+fn histogram(bytes: &[u8]) -> [u32; 256] {
     // Four tables take turns: one that is added to in the same place again and again waits for itself.
     let mut tables = [[0_u32; 256]; 4];
     let (quads, rest) = bytes.as_chunks::<4>();

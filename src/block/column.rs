@@ -38,7 +38,7 @@ use super::frame::{Column, Container, Deflate, Head};
 use super::minutes;
 use super::planes::{Layout, Planes};
 use super::rows::Metadata;
-use super::text::{self, TextEncoder};
+use super::text::{self, Line, TextEncoder};
 use crate::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
 use crate::record::Stream;
 
@@ -196,7 +196,7 @@ impl SealedColumns {
         stream: u32,
         offset: u64,
         timestamp: i64,
-        line: &[u8],
+        line: Line<'_>,
         metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
         self.spans.push(stream, offset, timestamp);

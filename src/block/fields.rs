@@ -24,7 +24,7 @@ use super::numbering::Numbering;
 use super::picked::Picked;
 use super::rows::Metadata;
 use super::tallies::{self, Tallies};
-use super::values::{self, Cursor, Shape, Stored, Stores, TextsIn, Values};
+use super::values::{self, Cursor, FEW_VALUES, Interner, Shape, Stored, Stores, TextsIn, Value, Values};
 use super::{BlockError, once};
 use crate::limits::{BLOCK_FIELDS_MAX, BLOCK_INFLATED_BYTES_MAX};
 
@@ -44,11 +44,10 @@ pub(super) struct FieldsEncoder {
     known_forms: Numbering,
     /// Per row its form.
     of: Vec<u32>,
-    /// Per row where its fields begin in `ends`.
+    /// Per row where its fields begin in `values`.
     firsts: Vec<u32>,
-    /// Per field the end of its value.
-    ends: Vec<u32>,
-    texts: Vec<u8>,
+    values: Vec<Value>,
+    interner: Interner,
     row: Vec<u32>,
     written: Written,
 }
@@ -73,14 +72,13 @@ impl FieldsEncoder {
     /// Adds the metadata of a row; answers the bytes of its names and values.
     pub(super) fn push<'a>(&mut self, metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
         let mut bytes = 0;
-        self.firsts.push(self.ends.len() as u32);
+        self.firsts.push(self.values.len() as u32);
         self.row.clear();
         for (name, value) in metadata {
             bytes += name.len() + value.len();
             let name = self.name(name);
             self.row.push(name);
-            self.texts.extend_from_slice(value);
-            self.ends.push(self.texts.len() as u32);
+            self.values.push(self.interner.value(value, value.len()));
         }
         let form = self.form();
         self.forms[form as usize].1.push(self.of.len() as u32);
@@ -105,7 +103,7 @@ impl FieldsEncoder {
     /// The number of the form that the names in `row` are.
     fn form(&mut self) -> u32 {
         let Self { forms, known_forms, of, row, .. } = self;
-        if let Some(last) = of.last().filter(|last| forms[**last as usize].0 == *row) {
+        if let Some(last) = of.last().filter(|last| forms[**last as usize].0.iter().eq(&*row)) {
             return *last;
         }
         let bytes: Vec<u8> = row.iter().flat_map(|name| name.to_le_bytes()).collect();
@@ -118,7 +116,7 @@ impl FieldsEncoder {
 
     /// Writes the columns of the metadata; `runs` are the rows of each stream.
     pub(super) fn write(&mut self, runs: &[(u32, u32)]) -> Vec<(Column, &[u8])> {
-        let Self { names, forms, of, firsts, ends, texts, written, .. } = self;
+        let Self { names, forms, of, firsts, values, interner, written, .. } = self;
         if names.is_empty() {
             return Vec::new();
         }
@@ -129,20 +127,16 @@ impl FieldsEncoder {
         kinds::put(&mut written.kinds, of, forms.len());
         written.tallies.begin(of.len());
         let is_only = forms.len() == 1;
-        let mut values: Vec<&[u8]> = Vec::new();
+        let mut column = Vec::new();
         for (names, rows) in forms {
             put(&mut written.forms, rows.len() as u64);
             put(&mut written.forms, names.len() as u64);
             names.iter().for_each(|name| put(&mut written.forms, u64::from(*name)));
             written.tallies.form(rows, runs, is_only);
             for field in 0..names.len() {
-                values.clear();
-                values.extend(rows.iter().map(|row| {
-                    let at = firsts[*row as usize] as usize + field;
-                    let from = if at == 0 { 0 } else { ends[at - 1] };
-                    &texts[from as usize..ends[at] as usize]
-                }));
-                if let Some((of, words)) = written.values.put(&values) {
+                column.clear();
+                column.extend(rows.iter().map(|row| values[firsts[*row as usize] as usize + field]));
+                if let Some((of, words)) = written.values.put(&column, interner.pool()) {
                     written.tallies.field(of, words);
                 }
             }
@@ -156,12 +150,13 @@ impl FieldsEncoder {
 
     /// Forgets the metadata.
     pub(super) fn clear(&mut self) {
-        let Self { names, known_names, forms, known_forms, of, firsts, ends, texts, row, written } = self;
+        let Self { names, known_names, forms, known_forms, of, firsts, values, interner, row, written } = self;
         names.clear();
         forms.clear();
         [known_names, known_forms].into_iter().for_each(|known| known.begin(0));
-        [of, firsts, ends, row].into_iter().for_each(Vec::clear);
-        texts.clear();
+        [of, firsts, row].into_iter().for_each(Vec::clear);
+        values.clear();
+        interner.clear();
         let Written { names, forms, kinds, values, tallies: _ } = written;
         [names, forms, kinds].into_iter().for_each(Vec::clear);
         values.clear();
@@ -185,6 +180,12 @@ pub(super) struct Fields {
     pub(super) forms: Vec<Form>,
     pub(super) values: Stored,
     kinds: OnceCell<Kinds>,
+}
+
+/// The values of one field of a form.
+enum Field<'a> {
+    Stored(Values<'a>),
+    Unpacked(Vec<Value>),
 }
 
 pub(super) fn malformed() -> BlockError {
@@ -277,21 +278,33 @@ impl Fields {
     /// The metadata of some rows.
     pub(super) fn read(&self, rows: &Picked) -> Result<Metadata, BlockError> {
         let kinds = self.kinds()?;
-        let mut open: Vec<Option<Vec<Values<'_>>>> = self.forms.iter().map(|_| None).collect();
+        let mut open: Vec<Option<Vec<Field<'_>>>> = self.forms.iter().map(|_| None).collect();
         let (mut out, mut values) = (Metadata { names: self.names.clone(), ..Metadata::default() }, Vec::new());
+        let (are_many, mut pool) = (rows.len() * FEW_VALUES >= self.rows(), Vec::new());
         out.ends.reserve(rows.len());
+        out.fields.reserve(rows.len() * self.forms.iter().map(|form| form.names.len()).min().unwrap_or(0));
         for row in rows.iter() {
             let (number, rank) = (kinds.of(row), kinds.rank(row));
             let form = &self.forms[number];
             let fields = match &mut open[number] {
                 Some(fields) => fields,
                 fields => {
-                    let open = |shape: &Shape| shape.open(&self.values, form.rows);
+                    let open = |shape: &Shape| {
+                        let values = shape.open(&self.values, form.rows)?;
+                        if !are_many {
+                            return Ok(Field::Stored(values));
+                        }
+                        let mut all = Vec::with_capacity(form.rows);
+                        values.unpack(&mut pool, &mut all).map(|()| Field::Unpacked(all))
+                    };
                     fields.insert(form.shapes.iter().map(open).collect::<Result<_, _>>()?)
                 }
             };
             for (name, field) in form.names.iter().zip(fields) {
-                field.write(rank, &mut values)?;
+                match field {
+                    Field::Stored(field) => field.write(rank, &mut values)?,
+                    Field::Unpacked(field) => field[rank].write(&pool, &mut values),
+                }
                 // What is stored of a value says little of how long it is.
                 let end = u32::try_from(values.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
                 out.fields.push((*name, end.ok_or_else(malformed)?));

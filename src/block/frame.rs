@@ -95,6 +95,7 @@ pub(super) enum Column {
 }
 
 impl Column {
+    /// In the order of their numbers.
     const ALL: [Self; 42] = [
         Self::Streams,
         Self::Runs,
@@ -430,7 +431,7 @@ fn read_directory(directory: &[u8], data: usize, len: usize) -> Result<Vec<Frame
     let (mut at, mut inflated) = (data, 0);
     let mut frames = Vec::with_capacity(directory.len() / ENTRY);
     for entry in directory.chunks_exact(ENTRY) {
-        let column = Column::ALL.into_iter().find(|column| *column as u8 == entry[0]).ok_or(malformed.clone())?;
+        let column = *Column::ALL.get(usize::from(entry[0].wrapping_sub(1))).ok_or_else(|| malformed.clone())?;
         let (stored, raw) = (u32_at(entry, 4) as usize, u32_at(entry, 8) as usize);
         inflated += raw;
         if raw > BLOCK_FRAME_RAW_BYTES_MAX || inflated > BLOCK_INFLATED_BYTES_MAX || stored > len - at {

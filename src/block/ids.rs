@@ -16,6 +16,7 @@
 
 use super::BlockError;
 use super::frame::BlockBytes;
+use super::masks::{WINDOW, letters, mask, ones, within};
 
 /// Letters of an id, at least.
 const LEAST: usize = 10;
@@ -63,40 +64,38 @@ fn hash(letters: u64) -> u64 {
 impl Ids {
     /// Adds the minimizers of the ids in a text.
     pub fn add(&mut self, text: &[u8]) {
-        let mut from = 0;
-        // The first letter that can be the last of ten: most words are too short to be looked at letter by letter.
-        while let Some(last) = text.get(from + LEAST - 1) {
-            if !last.is_ascii_alphanumeric() {
-                from += LEAST;
-                continue;
+        let (windows, rest) = text.as_chunks();
+        let (mut last, mut start) = ([b' '; WINDOW], 0);
+        last[..rest.len()].copy_from_slice(rest);
+        for (at, window) in (0..).step_by(WINDOW).zip(windows.iter().chain([&last])) {
+            let words = mask(window, |bytes| within(bytes, b'0', b'9') | letters(bytes));
+            for end in ones(!words) {
+                let word = &text[start.min(text.len())..(at + end).min(text.len())];
+                if word.len() >= LEAST && word.iter().any(u8::is_ascii_digit) {
+                    self.add_id(word);
+                }
+                start = at + end + 1;
             }
-            let before = text[from..from + LEAST - 1].iter().rev().take_while(|byte| byte.is_ascii_alphanumeric());
-            let start = from + LEAST - 1 - before.count();
-            let run = text[start..].iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
-            let word = &text[start..start + run];
-            if run >= LEAST && word.iter().any(u8::is_ascii_digit) {
-                self.add_id(word);
-            }
-            from = start + run + 1;
         }
     }
 
     fn add_id(&mut self, id: &[u8]) {
-        let (mut letters, mut last) = (0, None);
-        // The hashes of the window that ends at a letter, which each letter changes in one place.
-        let mut window = [0; LEAST - LETTERS + 1];
-        for (at, letter) in id.iter().enumerate() {
-            letters = letters >> 8 | u64::from(*letter) << (8 * (LETTERS - 1));
-            window[at % (LEAST - LETTERS + 1)] = hash(letters);
-            if at + 1 < LEAST {
-                continue;
-            }
-            let least = window.into_iter().fold(u64::MAX, u64::min);
-            if last.replace(least) != Some(least) {
-                // The least of several hashes is small: mixed once more, all buckets are as full.
-                self.0.push((least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9));
-            }
+        let mut hashes = id.windows(LETTERS).map(|letters| {
+            let mut word = [0; 8];
+            word[..LETTERS].copy_from_slice(letters);
+            hash(u64::from_le_bytes(word))
+        });
+        let mut before = [(); LEAST - LETTERS].map(|()| hashes.next().expect("an id has ten letters"));
+        let (mut end, mut last) = (self.0.len(), None);
+        self.0.resize(end + hashes.len(), 0);
+        for next in hashes {
+            let least = before.into_iter().fold(next, u64::min);
+            before = [before[1], before[2], before[3], next];
+            // The least of several hashes is small: mixed once more, all buckets are as full.
+            self.0[end] = (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            end += usize::from(last.replace(least) != Some(least));
         }
+        self.0.truncate(end);
     }
 
     /// Whether there is none, so that nothing can be left out.
@@ -175,8 +174,8 @@ fn bits_of(id: u64) -> impl Iterator<Item = usize> {
 }
 
 fn sum(bucket: &[u8], number: usize, buckets: usize) -> u32 {
-    let place = [(number as u32).to_le_bytes(), (buckets as u32).to_le_bytes()].concat();
-    crc32c::crc32c_append(crc32c::crc32c(&bucket[..BUCKET - 4]), &place)
+    let place = [(number as u32).to_le_bytes(), (buckets as u32).to_le_bytes()];
+    crc32c::crc32c_append(crc32c::crc32c(&bucket[..BUCKET - 4]), place.as_flattened())
 }
 
 #[cfg(test)]
@@ -221,6 +220,20 @@ mod tests {
     }
 
     proptest! {
+        /// Stored filters were made by these rules.
+        #[test]
+        fn minimizers_are_those_of_the_rules(text in "([a-cZ09]{0,80}[ _é@:]?){0,8}") {
+            let words = text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());
+            let of_six = |six: &[u8]| hash(six.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
+            let least = words.filter(|word| word.iter().any(u8::is_ascii_digit)).flat_map(|word| {
+                let mut least: Vec<u64> = word.windows(10).filter_map(|ten| ten.windows(6).map(of_six).min()).collect();
+                least.dedup();
+                least
+            });
+            let mixed = least.map(|least| (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9));
+            prop_assert_eq!(ids(&text).0, mixed.collect::<Vec<_>>());
+        }
+
         #[test]
         fn what_a_text_holds_may_always_be_there(
             texts in prop::collection::vec("[a-c0-9 _-]{0,60}", 1..20), which in any::<prop::sample::Index>(),

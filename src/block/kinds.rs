@@ -3,13 +3,11 @@
 //!
 //! A column of kinds holds the low byte of each row's kind and, where there are more than 256, then the high byte of each.
 
-use std::cell::OnceCell;
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::BlockError;
-use super::classes::histogram;
 
 /// Appends the kinds of rows, all below `kinds`.
 pub(super) fn put(out: &mut Vec<u8>, of: &[u32], kinds: usize) {
@@ -23,14 +21,11 @@ fn planes(kinds: usize) -> usize {
 }
 
 /// The kinds of rows, which are known to be right.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Kinds {
-    bytes: Bytes,
-    rows: usize,
-    /// How many kinds there can be.
-    most: usize,
+    of: Vec<u16>,
     /// Per row how many rows of its kind come before it.
-    ranks: OnceCell<Vec<u32>>,
+    ranks: Vec<u32>,
 }
 
 impl Kinds {
@@ -40,43 +35,39 @@ impl Kinds {
         if bytes.len() != rows * planes(counts.len()) {
             return Err(malformed);
         }
-        let kinds = Self { bytes, rows, most: 1 << (8 * planes(counts.len())), ranks: OnceCell::new() };
-        let mut found = vec![0; kinds.most];
-        kinds.count(0..rows, &mut found);
-        let (known, beyond) = found.split_at(counts.len());
-        if *known == *counts && beyond.iter().all(|count| *count == 0) { Ok(kinds) } else { Err(malformed) }
+        let of: Vec<u16> = match bytes.split_at(rows) {
+            (low, []) => low.iter().map(|low| u16::from(*low)).collect(),
+            (low, high) => low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high])).collect(),
+        };
+        let (mut found, mut ranks) = (vec![0; counts.len()], vec![0; rows]);
+        for (kind, rank) in of.iter().zip(&mut ranks) {
+            let Some(next) = found.get_mut(usize::from(*kind)) else { return Err(malformed) };
+            *rank = std::mem::replace(next, *next + 1);
+        }
+        if found == counts { Ok(Self { of, ranks }) } else { Err(malformed) }
     }
 
     /// Adds how many of some rows are of each kind.
     pub(super) fn count(&self, rows: Range<usize>, counts: &mut [u32]) {
-        if self.bytes.len() == self.rows {
-            counts.iter_mut().zip(histogram(&self.bytes[rows])).for_each(|(count, more)| *count += more);
-        } else {
-            rows.for_each(|row| counts[self.of(row)] += 1);
-        }
+        self.of[rows].iter().for_each(|kind| counts[usize::from(*kind)] += 1);
     }
 
     /// The kind of a row.
     #[inline]
     pub(super) fn of(&self, row: usize) -> usize {
-        let high = self.bytes.get(self.rows + row).map_or(0, |high| usize::from(*high) << 8);
-        usize::from(self.bytes[row]) | high
+        self.of[row].into()
     }
 
     /// How many rows of its kind come before a row.
     #[inline]
     pub(super) fn rank(&self, row: usize) -> usize {
-        self.ranks.get_or_init(|| self.count_ranks())[row] as usize
+        self.ranks[row] as usize
     }
 
-    fn count_ranks(&self) -> Vec<u32> {
-        let mut next = vec![0_u32; self.most];
-        let rank = |row| {
-            let next = &mut next[self.of(row)];
-            *next += 1;
-            *next - 1
-        };
-        (0..self.rows).map(rank).collect()
+    /// Kind and rank of some rows.
+    #[inline]
+    pub(super) fn each(&self, rows: Range<usize>) -> impl DoubleEndedIterator<Item = (usize, usize)> {
+        self.of[rows.clone()].iter().zip(&self.ranks[rows]).map(|(kind, rank)| (usize::from(*kind), *rank as usize))
     }
 }
 

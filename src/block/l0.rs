@@ -78,7 +78,7 @@ impl Encoder {
                 indexes.push(index);
             }
             for (row, stream) in rows.stream_indexes().iter().enumerate().filter(|(_, stream)| keeps(**stream)) {
-                let metadata = rows.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+                let metadata = rows.metadata_bytes(row);
                 let (stream, line) = (indexes[*stream as usize], rows.line(row).as_bytes());
                 self.columns.push(stream, offset, rows.timestamp(row), line, metadata);
                 offset += 1;

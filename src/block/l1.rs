@@ -10,6 +10,7 @@ use super::column::{self, SealedColumns};
 use super::frame::{BlockBytes, Container, Deflate};
 use super::records::Records;
 use super::rows::{Projection, Rows, Stream, Summary};
+use super::text::{CutLines, Line, Text};
 use crate::limits::{BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 const KIND: u8 = 1;
@@ -53,12 +54,22 @@ impl Encoder {
         line: &[u8],
         metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     ) {
-        if self.streams.last() != Some(stream) {
+        let stream = self.index(stream);
+        self.columns.push(stream, offset, timestamp, Line::Whole(line), metadata);
+    }
+
+    /// The same for a row of another sealed block, whose line need not be cut again.
+    pub fn push_cut(&mut self, stream: &Stream, CutRows { rows, lines }: &CutRows, row: usize) {
+        let stream = self.index(stream);
+        self.columns.push(stream, rows.offset(row), rows.timestamp(row), lines.get(row), rows.metadata_bytes(row));
+    }
+
+    fn index(&mut self, stream: &Stream) -> u32 {
+        if self.streams.last().is_none_or(|last| last.place() != stream.place() && last != stream) {
             self.streams.push(stream.clone());
             self.label_bytes += stream.labels.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>();
         }
-        let index = u32::try_from(self.streams.len() - 1).expect("no more streams than rows");
-        self.columns.push(index, offset, timestamp, line, metadata);
+        u32::try_from(self.streams.len() - 1).expect("no more streams than rows")
     }
 
     /// Whether the block has its size and should be finished before the next row.
@@ -81,6 +92,20 @@ impl Encoder {
         self.streams.clear();
         self.label_bytes = 0;
         block.into()
+    }
+}
+
+/// The records of a sealed block on their way into another. Their lines stay templates and values.
+#[derive(Debug)]
+pub struct CutRows {
+    rows: Rows,
+    lines: CutLines,
+}
+
+impl CutRows {
+    /// All of them but the lines.
+    pub fn rows(&self) -> &Rows {
+        &self.rows
     }
 }
 
@@ -138,6 +163,16 @@ impl L1 {
     /// Its records, of which each column is read when it is first needed.
     pub fn records(&self) -> Result<Records, BlockError> {
         Records::open(&self.block, &self.streams, None)
+    }
+
+    /// Its records for [`Encoder::push_cut`].
+    pub fn cut_rows(&self) -> Result<CutRows, BlockError> {
+        let rows = self.rows(Projection { lines: false, metadata: true })?;
+        let lines = CutLines::new(&Text::of_lines(&self.block)?)?;
+        let bytes: usize = (0..rows.len()).map(|row| lines.get(row).len()).sum();
+        // What is written again must be within the same bounds.
+        let is_told = rows.raw_bytes(bytes) == Some(self.block.head.raw_bytes);
+        if is_told { Ok(CutRows { rows, lines }) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
     }
 
     /// Decodes its records, in the order of stream, time and offset; verifies the checksum of everything it reads.

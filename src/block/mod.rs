@@ -11,6 +11,7 @@ pub mod ids;
 mod kinds;
 pub mod l0;
 pub mod l1;
+mod masks;
 pub mod minutes;
 mod numbering;
 pub mod picked;

@@ -39,7 +39,7 @@ impl Numbering {
     }
 
     fn grow(&mut self) {
-        let slots = vec![(0, 0); (2 * self.slots.len()).max(8)];
+        let slots = vec![(0, 0); (4 * self.slots.len()).max(8)];
         let mask = slots.len() - 1;
         for (tag, number) in std::mem::replace(&mut self.slots, slots).into_iter().filter(|(_, number)| *number > 0) {
             let mut at = tag as usize & mask;

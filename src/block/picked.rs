@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use super::masks::{WINDOW, ones};
+
 /// Some rows of a block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Picked {
@@ -31,6 +33,7 @@ impl Picked {
     ///
     /// # Panics
     /// Where they do not.
+    #[inline]
     pub fn push(&mut self, run: Range<u32>) {
         if run.is_empty() {
             return;
@@ -63,18 +66,19 @@ impl Picked {
 
     /// Keeps those that `stays` says.
     pub fn retain(&mut self, mut stays: impl FnMut(usize) -> bool) {
-        let mut kept = Self::default();
-        for run in std::mem::take(&mut self.runs) {
-            let mut start = run.start;
-            for row in run.clone() {
-                if !stays(row as usize) {
-                    kept.push(start..row);
-                    start = row + 1;
+        self.retain_masks(|rows| rows.enumerate().fold(0, |mask, (at, row)| mask | u64::from(stays(row)) << at));
+    }
+
+    /// The same for up to 64 neighbours at once: `stay` answers a bit for each, the lowest for the first.
+    pub(super) fn retain_masks(&mut self, mut stay: impl FnMut(Range<usize>) -> u64) {
+        for run in std::mem::take(self).runs {
+            for from in run.clone().step_by(WINDOW) {
+                let mask = stay(from as usize..(from as usize + WINDOW).min(run.end as usize));
+                for (first, last) in ones(mask & !(mask << 1)).zip(ones(mask & !(mask >> 1))) {
+                    self.push(from + first as u32..from + last as u32 + 1);
                 }
             }
-            kept.push(start..run.end);
         }
-        *self = kept;
     }
 }
 

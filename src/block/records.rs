@@ -16,7 +16,7 @@ use super::ids::{Filter, Ids};
 use super::minutes;
 use super::picked::Picked;
 use super::rows::{Metadata, Projection, Rows, Stream};
-use super::text::{self, Classifier, Judge, Text, mark_pieces};
+use super::text::{Classifier, Judge, Text, mark_pieces};
 use super::{BlockError, once};
 
 /// Lines are searched one by one where so many times more are not asked for.
@@ -128,11 +128,7 @@ impl Records {
 
     fn lines(&self) -> Result<&Lines, BlockError> {
         once(&self.lines, || match self.base {
-            None => {
-                let text = Text::open(&self.block, &text::LINES)?;
-                let fits = text.rows() == self.block.head.rows;
-                if fits { Ok(Lines::Templates(Box::new(text))) } else { Err(BlockError::Malformed { part: "lines" }) }
-            }
+            None => Text::of_lines(&self.block).map(|text| Lines::Templates(Box::new(text))),
             Some(_) => column::read_lines(&self.block).map(|(ends, lines)| Lines::Whole(ends, lines)),
         })
     }
@@ -198,22 +194,21 @@ impl Records {
 
     /// Some rows by their streams, in their order.
     pub fn by_stream<'a>(&'a self, rows: &'a Picked) -> impl Iterator<Item = (u32, Range<u32>)> + 'a {
-        let mut runs = self.runs.iter().peekable();
-        let split = move |picked: &Range<u32>| {
-            let mut parts = Vec::new();
-            while let Some((stream, run)) = runs.peek() {
-                let part = picked.start.max(run.start)..picked.end.min(run.end);
+        let (mut runs, mut picked) = (self.runs.as_slice(), rows.runs());
+        std::iter::from_fn(move || {
+            loop {
+                let ((stream, run), rows) = runs.first().zip(picked.first())?;
+                if run.end > rows.end {
+                    picked = &picked[1..]
+                } else {
+                    runs = &runs[1..]
+                }
+                let part = rows.start.max(run.start)..rows.end.min(run.end);
                 if !part.is_empty() {
-                    parts.push((*stream, part));
+                    return Some((*stream, part));
                 }
-                if run.end > picked.end {
-                    break;
-                }
-                runs.next();
             }
-            parts
-        };
-        rows.runs().iter().flat_map(split)
+        })
     }
 
     /// Gives `each` those of `rows` that have a class, in their order, neighbours of one class together.
@@ -248,6 +243,17 @@ impl Records {
         sorter: &mut dyn Sorter,
         each: &mut dyn FnMut(u32, usize),
     ) -> Result<(), BlockError> {
+        if !self.has_field(&|name| sorter.tells(name))? {
+            let mut parts = self.by_stream(rows).peekable();
+            while let Some((stream, first)) = parts.next() {
+                let more = std::iter::from_fn(|| parts.next_if(|(of, _)| *of == stream));
+                let rows = more.fold(first.len(), |rows, (_, run)| rows + run.len());
+                if let Some(class) = sorter.class(stream, &[]) {
+                    each(class, rows);
+                }
+            }
+            return Ok(());
+        }
         match self.metadata()? {
             Beside::Forms(fields) => {
                 Classes::new(fields, sorter)?.count(&self.runs, self.by_stream(rows), sorter, each)
@@ -299,7 +305,8 @@ impl Records {
         let told = self.block.head.raw_bytes;
         let rows = self.take_rows(projection)?;
         // What is written again must be within the same bounds.
-        let is_told = rows.raw_bytes().is_none_or(|raw| raw == told);
+        let is_told =
+            rows.lines.as_ref().and_then(|(_, lines)| rows.raw_bytes(lines.len())).is_none_or(|raw| raw == told);
         if is_told { Ok(rows) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
     }
 

@@ -7,6 +7,7 @@ pub use crate::record::{Stream, Summary};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::label::Labels;
+use crate::record::put_text;
 
 /// Which columns to decode beside streams, offsets and timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -141,11 +142,16 @@ impl Rows {
         metadata.fields(row).map(|(name, value)| (&*metadata.names[name as usize], value))
     }
 
-    /// What lines and metadata take, raw, where both are there.
-    pub(super) fn raw_bytes(&self) -> Option<u64> {
-        let ((_, lines), metadata) = self.lines.as_ref().zip(self.metadata.as_ref())?;
+    /// The same as bytes.
+    pub fn metadata_bytes(&self, row: usize) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        self.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()))
+    }
+
+    /// What the metadata and so many bytes of lines take, raw, where the metadata is there.
+    pub(super) fn raw_bytes(&self, lines: usize) -> Option<u64> {
+        let metadata = self.metadata.as_ref()?;
         let names = metadata.fields.iter().map(|(name, _)| metadata.names[*name as usize].len()).sum::<usize>();
-        Some((lines.len() + names + metadata.values.len()) as u64)
+        Some((lines + names + metadata.values.len()) as u64)
     }
 
     /// Only these rows, in this order.
@@ -185,22 +191,31 @@ impl Rows {
                 xxh3_128(&bytes)
             })
             .collect();
-        let mut sum = 0_u128;
-        for row in 0..self.len() {
+        let (mut sum, mut ends) = (0_u128, Vec::new());
+        for first in (0..self.len()).step_by(HASHED_TOGETHER) {
             bytes.clear();
-            bytes.extend_from_slice(&streams[self.stream[row] as usize].to_le_bytes());
-            bytes.extend_from_slice(&self.offset[row].to_le_bytes());
-            bytes.extend_from_slice(&self.timestamp[row].to_le_bytes());
-            let fields = self.metadata(row).flat_map(|(name, value)| [name, value]);
-            for text in std::iter::once(self.line(row)).chain(fields) {
-                bytes.extend_from_slice(&end(text.len()).to_le_bytes());
-                bytes.extend_from_slice(text.as_bytes());
+            for row in first..self.len().min(first + HASHED_TOGETHER) {
+                bytes.extend_from_slice(&streams[self.stream[row] as usize].to_le_bytes());
+                bytes.extend_from_slice(&self.offset[row].to_le_bytes());
+                bytes.extend_from_slice(&self.timestamp[row].to_le_bytes());
+                put_text(&mut bytes, self.line(row));
+                for (name, value) in self.metadata(row) {
+                    put_text(&mut bytes, name);
+                    put_text(&mut bytes, value);
+                }
+                ends.push(bytes.len());
             }
-            sum = sum.wrapping_add(xxh3_128(&bytes));
+            let mut start = 0;
+            for end in ends.drain(..) {
+                sum = sum.wrapping_add(xxh3_128(&bytes[std::mem::replace(&mut start, end)..end]));
+            }
         }
         sum
     }
 }
+
+/// Rows that are written out before they are hashed. A processor stalls on bytes that it has just stored in pieces.
+const HASHED_TOGETHER: usize = 32;
 
 fn end(len: usize) -> u32 {
     u32::try_from(len).expect("bounded by BLOCK_INFLATED_BYTES_MAX")

@@ -75,6 +75,28 @@ fn read_l1(bytes: Bytes) -> Result<Vec<Flat>, super::BlockError> {
     Ok(read(&L1::open(bytes)?.rows(Projection::ALL)?))
 }
 
+/// The block that a merge makes of this one alone.
+fn merged(bytes: Bytes) -> Result<Bytes, super::BlockError> {
+    let (cut, mut encoder) = (L1::open(bytes)?.cut_rows()?, l1::Encoder::new());
+    for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
+        encoder.push_cut(&cut.rows().streams()[*stream as usize], &cut, row);
+    }
+    Ok(encoder.finish())
+}
+
+#[test]
+fn a_merge_cuts_lines_again_that_were_cut_by_other_rules() {
+    let block_of = |line: &str| {
+        let records = vec![Record { timestamp: 1, line: line.into(), metadata: Vec::new() }; 4];
+        seal(flat(&[StreamRecords { labels: Labels::new([("a", "b")]), records }], 0)).1
+    };
+    // The variable between two pairs of quotes, as d5d95e2 has it.
+    let templates = b"\x04\x04\x07\"a\"\x01\"b\"";
+    let column = super::frame::Column::Templates as usize - 1;
+    let old = super::frame::replace_column(block_of(r#"xa": "bx"#), 1, column, templates);
+    assert_eq!(merged(old).unwrap(), block_of(r#""a": "b""#));
+}
+
 fn flipped(bytes: &Bytes, bit: usize) -> Bytes {
     let mut damaged = bytes.to_vec();
     let bit = bit % (damaged.len() * 8);
@@ -106,6 +128,12 @@ proptest! {
         let times = block.rows(Projection::default()).unwrap();
         prop_assert_eq!(times.timestamps(), sorted.iter().map(|r| r.3.timestamp).collect::<Vec<_>>());
         prop_assert_eq!(read_l1(bytes).unwrap(), sorted);
+    }
+
+    #[test]
+    fn lines_that_are_not_rebuilt_give_the_same_block(streams in streams()) {
+        let (_, block) = seal(flat(&streams, 3));
+        prop_assert_eq!(merged(block.clone()).unwrap(), block);
     }
 
     #[test]
@@ -145,7 +173,7 @@ proptest! {
         let (sorted, block) = seal(flat(&streams, 3));
         // No panic is the property: a writer's fault can be any content.
         let block = super::frame::replace_column(block, 1, column, &content);
-        let _ = read_l1(block.clone());
+        let _ = (read_l1(block.clone()), merged(block.clone()));
         if let Ok(records) = L1::open(block).and_then(|block| block.records()) {
             for text in ["", "1", "a1 2", "x=", "\"", "\0"] {
                 let mut rows = Picked::all(sorted.len() as u32);

@@ -368,7 +368,10 @@ impl LineFilters {
 
     fn add(&mut self, pattern: LinePattern) {
         let text = pattern.text.as_ref().map(memmem::Finder::needle);
-        let required = pattern.required().into_iter().filter(|other| !other.is_empty() && text != Some(other));
+        let mut others = pattern.required();
+        others.retain(|other| !other.is_empty() && text != Some(other));
+        // The longest text goes first: most blocks lack it, and short ones take longer to find.
+        let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
         self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
         self.others.push(pattern);
     }

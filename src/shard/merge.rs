@@ -1,6 +1,7 @@
 //! Merging: what sealed segments become that follow one on the other. Their blocks are in the order of stream, time and
 //! offset already, so the records of all come in that order by always taking the least; of each segment one block is in
-//! memory, decoded. What comes out is proven by decoding: its records must add up to the digests that the manifest names.
+//! memory. Its lines go on as templates and values, and are not cut again.
+//! What comes out is proven by decoding: its records must add up to the digests that the manifest names.
 //! It does not know files: blocks come from the caller and go to it, one by one.
 
 use std::ops::Range;
@@ -8,9 +9,9 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::ShardError;
-use super::seal::{Digest, MetadataBytes, Proof, SealedBlock, join, prove};
-use crate::block::l1::{Encoder, L1};
-use crate::block::rows::{Projection, Rows, Stream, Summary};
+use super::seal::{Digest, Proof, SealedBlock, join, prove};
+use crate::block::l1::{CutRows, Encoder, L1};
+use crate::block::rows::{Stream, Summary};
 use crate::entry::SegmentMeta;
 use crate::id::ShardId;
 
@@ -32,14 +33,14 @@ pub fn merge<E: From<ShardError>>(
     mut write: impl FnMut(SealedBlock) -> Result<(), E>,
 ) -> Result<Proof, E> {
     let expected = SegmentMeta::joined(segments.iter().map(|(meta, _)| meta)).expect("neighbours, in order");
-    let mut open = |segment: usize, block: usize| -> Result<Rows, E> {
-        let rows = L1::open(read(segment, block)?).and_then(|block| block.rows(Projection::ALL));
+    let mut open = |segment: usize, block: usize| -> Result<CutRows, E> {
+        let rows = L1::open(read(segment, block)?).and_then(|block| block.cut_rows());
         Ok(rows.map_err(|source| ShardError::Unreadable { shard, source })?)
     };
     let mut cursors = Vec::with_capacity(segments.len());
     for (segment, (_, blocks)) in segments.iter().enumerate() {
         if *blocks > 0 {
-            cursors.push(Cursor { segment, blocks: 1..*blocks, rows: open(segment, 0)?, row: 0 });
+            cursors.push(Cursor { segment, blocks: 1..*blocks, block: open(segment, 0)?, row: 0 });
         }
     }
     let (mut sealed, mut summary) = (Digest::default(), None::<Summary>);
@@ -54,8 +55,7 @@ pub fn merge<E: From<ShardError>>(
         // One copy of the labels for all their records, wherever they come from: to compare it with itself is cheap.
         let stream = last.take().filter(|last| last == cursor.place().0).unwrap_or_else(|| cursor.place().0.clone());
         for row in run.clone() {
-            let (rows, metadata) = (&cursor.rows, MetadataBytes(cursor.rows.metadata(row)));
-            encoder.push(&stream, rows.offset(row), rows.timestamp(row), rows.line(row).as_bytes(), metadata);
+            encoder.push_cut(&stream, &cursor.block, row);
             if encoder.is_full() {
                 end_block(&mut encoder)?;
             }
@@ -88,36 +88,36 @@ struct Cursor {
     segment: usize,
     /// Blocks that were not read yet.
     blocks: Range<usize>,
-    rows: Rows,
+    block: CutRows,
     row: usize,
 }
 
 impl Cursor {
     /// Goes on at a row; whether there is one, there or in the next block, of which each has rows.
-    fn pass<E>(&mut self, row: usize, open: &mut impl FnMut(usize, usize) -> Result<Rows, E>) -> Result<bool, E> {
+    fn pass<E>(&mut self, row: usize, open: &mut impl FnMut(usize, usize) -> Result<CutRows, E>) -> Result<bool, E> {
         self.row = row;
-        if self.row == self.rows.len() {
+        if self.row == self.block.rows().len() {
             let Some(block) = self.blocks.next() else { return Ok(false) };
-            (self.rows, self.row) = (open(self.segment, block)?, 0);
+            (self.block, self.row) = (open(self.segment, block)?, 0);
         }
         Ok(true)
     }
 
     fn place(&self) -> SortKey<'_> {
-        let stream = &self.rows.streams()[self.rows.stream_indexes()[self.row] as usize];
-        (stream, self.rows.timestamp(self.row), self.rows.offset(self.row))
+        let stream = &self.block.rows().streams()[self.block.rows().stream_indexes()[self.row] as usize];
+        (stream, self.block.rows().timestamp(self.row), self.block.rows().offset(self.row))
     }
 
     /// The row at hand, and those of its stream behind it that come before a place.
     fn run(&self, until: Option<SortKey<'_>>) -> Range<usize> {
-        let (indexes, (stream, ..)) = (self.rows.stream_indexes(), self.place());
+        let (indexes, (stream, ..)) = (self.block.rows().stream_indexes(), self.place());
         let bound = until.filter(|until| until.0 == stream).map(|(_, time, offset)| (time, offset));
         let within = |row: &usize| {
-            let place = (self.rows.timestamp(*row), self.rows.offset(*row));
+            let place = (self.block.rows().timestamp(*row), self.block.rows().offset(*row));
             indexes[*row] == indexes[self.row] && bound.is_none_or(|bound| place < bound)
         };
         let next = self.row + 1;
-        self.row..next + (next..self.rows.len()).take_while(within).count()
+        self.row..next + (next..self.block.rows().len()).take_while(within).count()
     }
 }
 

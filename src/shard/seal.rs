@@ -145,7 +145,7 @@ impl SealJob {
                 }
                 let place = sorted.places[at];
                 let (rows, row) = (&kept[place.batch as usize], place.row as usize);
-                let metadata = MetadataBytes(rows.metadata(row));
+                let metadata = rows.metadata_bytes(row);
                 let stream = &sorted.streams[stream];
                 encoder.push(stream, rows.offset(row), place.timestamp, rows.line(row).as_bytes(), metadata);
                 if encoder.is_full() || at + 1 == set.end {
@@ -319,19 +319,3 @@ pub(super) fn join(a: Summary, b: Summary) -> Summary {
         raw_bytes: a.raw_bytes + b.raw_bytes,
     }
 }
-
-pub(super) struct MetadataBytes<I>(pub(super) I);
-
-impl<'a, I: Iterator<Item = (&'a str, &'a str)>> Iterator for MetadataBytes<I> {
-    type Item = (&'a [u8], &'a [u8]);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.0.next().map(|(name, value)| (name.as_bytes(), value.as_bytes()))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        self.0.size_hint()
-    }
-}
-
-impl<'a, I: ExactSizeIterator<Item = (&'a str, &'a str)>> ExactSizeIterator for MetadataBytes<I> {}

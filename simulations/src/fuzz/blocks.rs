@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use millpond::block::ids::Ids;
-use millpond::block::l1::{Encoder, L1};
+use millpond::block::l1::{CutRows, Encoder, L1};
 use millpond::block::picked::Picked;
 use millpond::block::records::Records;
 use millpond::block::rows::{Projection, Rows};
@@ -116,7 +116,7 @@ fn asked(pen: &mut Pen, records: &Records, texts: &[String]) {
 }
 
 /// Writes the rows again, and holds what is read then to them.
-fn again(rows: &Rows) -> Result<(), String> {
+fn again(rows: &Rows, cut: Option<&CutRows>) -> Result<(), String> {
     let bytes = |row: usize| rows.line(row).len() + rows.metadata(row).map(|(n, v)| n.len() + v.len()).sum::<usize>();
     // No block that is written holds more; such a one is only read.
     if (0..rows.len()).map(bytes).sum::<usize>() > BLOCK_RAW_BYTES {
@@ -127,8 +127,11 @@ fn again(rows: &Rows) -> Result<(), String> {
     let mut encoder = Encoder::new();
     for row in order {
         let stream = &rows.streams()[rows.stream_indexes()[row] as usize];
-        let metadata = rows.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-        encoder.push(stream, rows.offset(row), rows.timestamp(row), rows.line(row).as_bytes(), metadata);
+        let (line, metadata) = (rows.line(row).as_bytes(), rows.metadata_bytes(row));
+        match cut {
+            Some(cut) => encoder.push_cut(stream, cut, row),
+            None => encoder.push(stream, rows.offset(row), rows.timestamp(row), line, metadata),
+        }
     }
     let read = L1::open(encoder.finish()).and_then(|block| block.rows(Projection::ALL));
     match read {
@@ -164,5 +167,7 @@ pub(super) fn run(pen: &mut Pen, note: &mut Note) -> Outcome {
     if kind == "good" && read.as_ref().map(Rows::len) != Ok(sent.len()) {
         return Err(format!("a good block of {} records is read as {read:?}", sent.len()));
     }
-    read.map_or(Ok(false), |rows| again(&rows).map(|()| true))
+    // Half of them are written again as a merge does it.
+    let cut = block.cut_rows().ok().filter(|_| pen.one_in(2));
+    read.map_or(Ok(false), |rows| again(&rows, cut.as_ref()).map(|()| true))
 }

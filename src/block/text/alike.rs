@@ -11,7 +11,7 @@ use super::super::kinds::Kinds;
 use super::super::numbering::Numbering;
 use super::super::values::Values;
 use super::super::{BlockError, once};
-use super::cut::{QUOTED, Span, WORD, cut};
+use super::cut::{Cutter, QUOTED, WORD};
 use super::read::Text;
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
@@ -121,7 +121,7 @@ struct Untold {
     /// Which would have the same; `None`: what is quoted in one may differ in more than words.
     like: Vec<Option<u32>>,
     /// The words with a digit of each, and where those of each end.
-    spans: Vec<Span>,
+    spans: Vec<Range<usize>>,
     ends: Vec<usize>,
 }
 
@@ -152,32 +152,30 @@ impl<'a> Open<'a> {
     }
 
     /// One without a template, and its words with a digit.
-    fn untold(&self, row: usize) -> Result<(&[u8], &[Span]), BlockError> {
-        let ((ends, raw), at) = (self.text.raw()?, self.kinds.rank(row));
-        let start = if at == 0 { 0 } else { ends[at - 1] };
+    fn untold(&self, row: usize) -> Result<(&[u8], &[Range<usize>]), BlockError> {
+        let at = self.kinds.rank(row);
         let untold = once(&self.untold, || self.cut_untold())?;
-        Ok((&raw[start as usize..ends[at] as usize], &untold.spans[untold.ends[at]..untold.ends[at + 1]]))
+        Ok((self.text.raw_line(at)?, &untold.spans[untold.ends[at]..untold.ends[at + 1]]))
     }
 
     fn cut_untold(&self) -> Result<Untold, BlockError> {
         let (ends, raw) = self.text.raw()?;
         let (mut known, mut templates, mut seen, mut start) = (Numbering::default(), Vec::new(), vec![0], 0);
         let mut untold = Untold { like: Vec::with_capacity(ends.len()), spans: Vec::new(), ends: vec![0] };
+        let mut cutter = Cutter::default();
         for end in ends {
             let (text, from, before) = (&raw[start..*end as usize], templates.len(), untold.spans.len());
             start = *end as usize;
-            let is_cut = cut(text, &mut templates, &mut untold.spans) && !templates[from..].contains(&QUOTED);
-            let like = is_cut.then(|| {
+            let template = cutter.cut(text, |_, span| untold.spans.push(span));
+            let like = template.filter(|template| !template.contains(&QUOTED)).map(|template| {
+                templates.extend_from_slice(template);
                 let is = |number: u32| templates[seen[number as usize]..seen[number as usize + 1]] == templates[from..];
                 known.number(xxh3_64(&templates[from..]), is)
             });
             match like {
                 Some((_, true)) => seen.push(templates.len()),
                 Some((_, false)) => templates.truncate(from),
-                None => {
-                    templates.truncate(from);
-                    untold.spans.truncate(before);
-                }
+                None => untold.spans.truncate(before),
             }
             untold.like.push(like.map(|(number, _)| number));
             untold.ends.push(untold.spans.len());
@@ -197,8 +195,8 @@ impl<'a> Open<'a> {
         let Like::Template(number) = like else {
             let ((text, spans), mut from) = (self.untold(row)?, 0);
             for (variable, span) in (0..).zip(spans) {
-                line.extend_from_slice(&text[from..span.from as usize]);
-                from = span.to as usize;
+                line.extend_from_slice(&text[from..span.start]);
+                from = span.end;
                 differs(variable, false, line)?;
             }
             line.extend_from_slice(&text[from..]);
@@ -209,7 +207,7 @@ impl<'a> Open<'a> {
         for at in memchr::memchr2_iter(WORD, QUOTED, template) {
             line.extend_from_slice(&template[from..at]);
             from = at + 1;
-            if shapes[variable as usize].is_same_alone() {
+            if shapes.is_same(variable) {
                 self.values(variable)?.write(0, line)?;
             } else {
                 differs(variable, template[at] == QUOTED, line)?;
@@ -231,7 +229,7 @@ impl<'a> Open<'a> {
         }
         let (text, spans) = self.untold(row)?;
         let span = spans.get(variable as usize).ok_or_else(malformed)?;
-        out.extend_from_slice(&text[span.from as usize..span.to as usize]);
+        out.extend_from_slice(&text[span.clone()]);
         Ok(())
     }
 }
@@ -358,7 +356,7 @@ impl<'a> Gathered<'a> {
     fn quoted_of(&self, template: usize) -> Result<Vec<u32>, BlockError> {
         let (text, template) = (self.lines.text, &self.lines.text.templates[template]);
         let (shapes, variables) = (text.shapes()?, text.template(template).iter().filter(|byte| **byte <= QUOTED));
-        let differs = |(variable, byte): &(u32, &u8)| **byte == QUOTED && !shapes[*variable as usize].is_same_alone();
+        let differs = |(variable, byte): &(u32, &u8)| **byte == QUOTED && !shapes.is_same(*variable);
         Ok((template.first..).zip(variables).filter(differs).map(|(variable, _)| variable).collect())
     }
 

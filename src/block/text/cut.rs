@@ -1,9 +1,15 @@
 //! Cuts a line into what is constant and what varies. It does not know what other lines look like.
 //!
 //! A *word* is a longest run of letters and digits; bytes from 0x80 on count as letters. A word that holds a digit is a
-//! variable. So is what stands between two double quotes where it holds a blank or a slash: a path, an agent, a message. In
+//! variable. So is what stands within a pair of double quotes where it holds a blank or a slash: a path, an agent, a message. In
 //! a template a variable is one byte, [`WORD`] or [`QUOTED`].
+//!
+//! Readers must not rely on which quotes make a pair: in stored blocks a closing quote may also open a variable.
 
+use std::ops::Range;
+
+use super::super::masks::{WINDOW, is, letters, mask, within};
+use super::super::values::overwrite;
 use crate::limits::TEMPLATE_VARIABLES_MAX;
 
 /// Stands for a word with a digit.
@@ -11,117 +17,191 @@ pub(super) const WORD: u8 = 0;
 /// Stands for what is between two double quotes.
 pub(super) const QUOTED: u8 = 1;
 
-/// Where a variable stands in its line, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
-    pub(super) from: u32,
-    pub(super) to: u32,
-}
-
 /// How many variables a template has.
 pub(super) fn variables(template: &[u8]) -> usize {
-    template.iter().filter(|byte| matches!(**byte, WORD | QUOTED)).count()
+    // Sums that fit a byte are made 16 at a time.
+    let count = |part: &[u8]| part.iter().map(|byte| u8::from(*byte <= QUOTED)).sum::<u8>();
+    template.chunks(128).map(|part| usize::from(count(part))).sum()
 }
-
-const LETTER: u8 = 1;
-const DIGIT: u8 = 2;
-
-/// What each byte is to a word; 0: it ends one.
-static CLASSES: [u8; 256] = {
-    let mut classes = [0; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let ascii = byte as u8;
-        classes[byte] = if ascii.is_ascii_digit() {
-            DIGIT
-        } else if ascii.is_ascii_alphabetic() || byte >= 0x80 {
-            LETTER
-        } else {
-            0
-        };
-        byte += 1;
-    }
-    classes
-};
 
 /// Whether a byte is part of a word.
 pub(super) fn is_word(byte: u8) -> bool {
-    CLASSES[usize::from(byte)] != 0
+    byte.is_ascii_alphanumeric() || !byte.is_ascii()
 }
 
-/// Where the word ends that begins at `from`, and whether it holds a digit.
-fn word_end(line: &[u8], from: usize) -> (usize, bool) {
-    let (mut met, mut at) = (0, from);
-    for byte in &line[from..] {
-        let class = CLASSES[usize::from(*byte)];
-        if class == 0 {
-            break;
-        }
-        met |= class;
-        at += 1;
-    }
-    (at, met & DIGIT != 0)
+#[inline]
+fn window(padded: &[u8], at: usize) -> &[u8; WINDOW] {
+    padded[at..].first_chunk().expect("a window of blanks follows the line")
 }
 
-/// Where the quotes end that open at `from`, and whether what is between them varies.
-fn quoted_end(line: &[u8], from: usize) -> Option<(usize, bool)> {
+/// Where the quotes end that are open at `at`, and whether what is between them varies.
+#[inline]
+fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
     let mut varies = false;
-    let mut at = from + 1;
-    loop {
-        match line.get(at)? {
-            b'"' => return Some((at, varies)),
+    while at + WINDOW < padded.len() {
+        let window = window(padded, at);
+        let stop = mask(window, |bytes| is(bytes, b'"') | is(bytes, b'\\')).trailing_zeros();
+        varies |= mask(window, |bytes| is(bytes, b' ') | is(bytes, b'/')).trailing_zeros() < stop;
+        at += stop as usize;
+        match padded[at] {
+            b'"' => return (at, varies),
             b'\\' => at += 2,
-            byte => {
-                varies |= matches!(byte, b' ' | b'/');
-                at += 1;
-            }
+            _ => {}
         }
     }
+    (at, false)
 }
 
-/// Writes the template of a line to `template` and its variables to `spans`, after what is there. `false` where the line
-/// cannot be one of a template; what was written is then to be dropped.
-pub(super) fn cut(line: &[u8], template: &mut Vec<u8>, spans: &mut Vec<Span>) -> bool {
-    let span = |from: usize, to: usize| Span { from: from as u32, to: to as u32 };
-    let before = spans.len();
-    let mut at = 0;
-    while at < line.len() {
-        let byte = line[at];
-        if is_word(byte) {
-            let (end, varies) = word_end(line, at);
+/// Gives `met` the variables that begin in the window at `at`, where no word is under way. Answers where to go on; `None` where a byte
+/// would be taken for a variable. Quotes before `paired` open nothing.
+#[inline(always)]
+fn cut_window(padded: &[u8], at: usize, paired: &mut usize, mut met: impl FnMut(u8, Range<usize>)) -> Option<usize> {
+    let window = window(padded, at);
+    let digits = mask(window, |bytes| within(bytes, b'0', b'9'));
+    let letters = mask(window, |bytes| letters(bytes) | within(bytes, 0x80, 0xff));
+    let (words, mut stops) = (digits | letters, mask(window, |bytes| is(bytes, b'"') | within(bytes, WORD, QUOTED)));
+    // A digit that is added to its word carries into the bit behind the word.
+    let mut ends = words.wrapping_add(digits) & !words;
+    let (mut next, mut quoted) = (at + WINDOW - words.leading_ones() as usize, None);
+    while stops != 0 && quoted.is_none() {
+        let stop = at + stops.trailing_zeros() as usize;
+        if padded[stop] != b'"' {
+            return None;
+        }
+        if stop >= *paired {
+            let (end, varies) = quoted_end(padded, stop + 1);
+            *paired = end + 1;
             if varies {
-                template.push(WORD);
-                spans.push(span(at, end));
-            } else {
-                template.extend_from_slice(&line[at..end]);
-            }
-            at = end;
-        } else if byte == WORD || byte == QUOTED {
-            return false;
-        } else {
-            template.push(byte);
-            at += 1;
-            if byte == b'"'
-                && let Some((end, true)) = quoted_end(line, at - 1)
-            {
-                template.extend_from_slice(&[QUOTED, b'"']);
-                spans.push(span(at, end));
-                at = end + 1;
+                (next, quoted) = (end + 1, Some(stop + 1..end));
+                ends &= stops ^ (stops - 1);
             }
         }
+        stops &= stops - 1;
     }
-    spans.len() - before <= TEMPLATE_VARIABLES_MAX
+    // The same from the other side finds where these words begin.
+    let before = (words.reverse_bits().wrapping_add(digits.reverse_bits())).reverse_bits();
+    let mut starts = (before & !words) << 1 | u64::from(digits.trailing_zeros() < words.trailing_ones());
+    while ends != 0 {
+        met(WORD, at + starts.trailing_zeros() as usize..at + ends.trailing_zeros() as usize);
+        (starts, ends) = (starts & (starts - 1), ends & (ends - 1));
+    }
+    if let Some(quoted) = quoted {
+        met(QUOTED, quoted);
+    } else if next == at {
+        // One word fills the window.
+        next += padded[at..].iter().take_while(|byte| is_word(**byte)).count();
+        if padded[at..next].iter().any(u8::is_ascii_digit) {
+            met(WORD, at..next);
+        }
+    }
+    Some(next)
+}
+
+/// Cuts lines; keeps its buffers between them.
+#[derive(Debug, Default)]
+pub(super) struct Cutter {
+    /// The line and a window of blanks, so that bytes can be read many at once up to its end.
+    padded: Vec<u8>,
+    template: Vec<u8>,
+}
+
+impl Cutter {
+    /// The template of a line. `met` gets the padded line and the place of each variable. `None` where the line cannot have a
+    /// template; what `met` got is then to be dropped.
+    #[inline]
+    pub(super) fn cut(&mut self, line: &[u8], mut met: impl FnMut(&[u8], Range<usize>)) -> Option<&[u8]> {
+        let Self { padded, template } = self;
+        padded.clear();
+        padded.extend_from_slice(line);
+        padded.extend_from_slice(&[b' '; WINDOW]);
+        // A template is no longer than its line.
+        template.resize(template.len().max(padded.len()), 0);
+        let mut free = template.as_mut_slice();
+        let (padded, mut at, mut constant, mut variables, mut paired) = (padded.as_slice(), 0, 0, 0, 0);
+        while at < line.len() {
+            at = cut_window(
+                padded,
+                at,
+                &mut paired,
+                #[inline(always)]
+                |kind, span: Range<usize>| {
+                    let rest = overwrite(&padded[constant..], span.start - constant, std::mem::take(&mut free));
+                    rest[0] = kind;
+                    free = &mut rest[1..];
+                    constant = span.end;
+                    variables += 1;
+                    met(padded, span);
+                },
+            )?;
+            if variables > TEMPLATE_VARIABLES_MAX {
+                return None;
+            }
+        }
+        let free = overwrite(&padded[constant..], line.len() - constant, free).len();
+        Some(&template[..template.len() - free])
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
+    type Cut = Option<(Vec<u8>, Vec<Range<usize>>)>;
+
+    fn cut(line: &[u8]) -> Cut {
+        let mut spans = Vec::new();
+        Some((Cutter::default().cut(line, |_, span| spans.push(span))?.to_vec(), spans))
+    }
+
+    /// The rules, byte by byte. Searches of stored blocks rely on them.
+    fn cut_plainly(line: &[u8]) -> Cut {
+        let quoted_end = |mut at: usize| {
+            let mut varies = false;
+            while line.get(at).is_some_and(|byte| *byte != b'"') {
+                varies |= matches!(line[at], b' ' | b'/');
+                at += if line[at] == b'\\' { 2 } else { 1 };
+            }
+            (at, varies && at < line.len())
+        };
+        let (mut template, mut spans, mut at, mut paired) = (Vec::new(), Vec::new(), 0, 0);
+        while at < line.len() {
+            let mut next = at + line[at..].iter().take_while(|byte| is_word(**byte)).count().max(1);
+            let quoted = (line[at] == b'"' && at >= paired).then(|| quoted_end(next));
+            paired = quoted.map_or(paired, |(end, _)| end + 1);
+            if line[at] <= QUOTED {
+                return None;
+            } else if line[at..next].iter().any(u8::is_ascii_digit) {
+                template.push(WORD);
+                spans.push(at..next);
+            } else if let Some((end, true)) = quoted {
+                template.extend([b'"', QUOTED, b'"']);
+                spans.push(next..end);
+                next = end + 1;
+            } else {
+                template.extend(&line[at..next]);
+            }
+            at = next;
+        }
+        (spans.len() <= TEMPLATE_VARIABLES_MAX).then_some((template, spans))
+    }
+
     fn template(line: &str) -> (String, Vec<&str>) {
-        let (mut template, mut spans) = (Vec::new(), Vec::new());
-        assert!(cut(line.as_bytes(), &mut template, &mut spans), "{line}");
+        let (template, spans) = cut(line.as_bytes()).unwrap();
         let text = String::from_utf8(template).unwrap().replace('\0', "#").replace('\u{1}', "@");
-        (text, spans.iter().map(|span| &line[span.from as usize..span.to as usize]).collect())
+        (text, spans.into_iter().map(|span| &line[span]).collect())
+    }
+
+    proptest! {
+        #[test]
+        fn vectors_cut_as_the_rules_do_wherever_a_window_ends(
+            line in r#"(["\\ /]|"|[ -~]{1,9}|[azAZé]{0,70}[09]?|[@`\[{:]|(1,){0,60}|" \x01"){0,24}"#,
+        ) {
+            for line in (0..line.len().min(WINDOW)).map(|from| &line.as_bytes()[from..]) {
+                prop_assert_eq!(cut(line), cut_plainly(line));
+            }
+        }
     }
 
     #[test]
@@ -131,6 +211,8 @@ mod tests {
             ("took 17ms, rc=0x1f", "took #, rc=#", vec!["17ms", "0x1f"]),
             ("10.0.0.1 - \"GET /a?b=1\" 200", "#.#.#.# - \"@\" #", vec!["10", "0", "0", "1", "GET /a?b=1", "200"]),
             (r#"{"n":1,"a":"b","c":"d e"}"#, r##"{"n":#,"a":"b","c":"@"}"##, vec!["1", "d e"]),
+            (r#"{"n": 1, "c": "d e"}"#, r##"{"n": #, "c": "@"}"##, vec!["1", "d e"]),
+            (r#""-" "curl/8""#, r#""-" "@""#, vec!["curl/8"]),
             (r#"say "one \" two" now"#, r#"say "@" now"#, vec![r#"one \" two"#]),
             ("an open \"quote / 1", "an open \"quote / #", vec!["1"]),
             ("café 4é", "café #", vec!["4é"]),
@@ -141,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_line_with_the_bytes_that_stand_for_variables_has_no_template() {
-        assert!(!cut(b"a\0b", &mut Vec::new(), &mut Vec::new()));
-        assert!(!cut(b"a\x01b", &mut Vec::new(), &mut Vec::new()));
+        assert_eq!(cut(b"a\0b"), None);
+        assert_eq!(cut(b"a\x01b"), None);
     }
 }

@@ -7,9 +7,10 @@ use std::ops::Range;
 use memchr::memmem::Finder;
 
 use super::super::BlockError;
+use super::super::masks::{WINDOW, is, mask, ones};
 use super::super::picked::Picked;
-use super::super::values::{Fits, Hit, Verdict};
-use super::cut::{QUOTED, WORD};
+use super::super::values::{FEW_VALUES, Fits, Hit, Hits, Verdict};
+use super::cut::{QUOTED, WORD, variables};
 use super::read::{Template, Text};
 use super::sought::Sought;
 use super::wanted::{Fit, Words};
@@ -59,15 +60,14 @@ enum How {
 
 impl Held {
     fn is_none(&self) -> bool {
-        self.how == How::Marked && self.rows.iter().all(|hit| *hit == Hit::No)
+        self.how == How::Marked && self.rows.is_empty()
     }
 
-    /// Marks more rows.
-    fn mark(&mut self, rows: Vec<Hit>) {
-        if self.rows.is_empty() {
-            self.rows = rows;
-        } else {
-            self.rows.iter_mut().zip(rows).for_each(|(hit, more)| *hit = more.max(*hit));
+    /// Marks some of its `count` rows.
+    fn mark(&mut self, count: usize, hits: impl IntoIterator<Item = (usize, Hit)>) {
+        for (rank, hit) in hits {
+            self.rows.resize(count, Hit::No);
+            self.rows[rank] = hit.max(self.rows[rank]);
         }
     }
 }
@@ -125,7 +125,7 @@ impl Text {
         holds: bool,
         rows: &mut Picked,
     ) -> Result<(), BlockError> {
-        let held = if rows.len() <= FEW_ROWS { self.unknown() } else { self.held(sought, None)? };
+        let held = if rows.len() <= FEW_ROWS { self.unknown() } else { self.held(sought, None, rows)? };
         self.keep(rows, &held, holds, |line| sought.is_in(line))
     }
 
@@ -145,7 +145,7 @@ impl Text {
             };
             if judge.reach().is_some_and(is_inside) { judge.line(value).into() } else { Hit::Perhaps }
         };
-        let held = self.judged(judge, self.held(&sought, Some(&verdict))?);
+        let held = self.judged(judge, self.held(&sought, Some(&verdict), rows)?);
         self.keep(rows, &held, true, |line| judge.line(line))
     }
 
@@ -183,24 +183,58 @@ impl Text {
 
     /// What is known of the lines without a template, and of those of each: whether they hold a text. Where not all count that do,
     /// `verdict` says it of a value that holds a text, as far as it can.
-    fn held(&self, sought: &Sought, verdict: Option<Verdict<'_>>) -> Result<Vec<Held>, BlockError> {
-        let mut held = vec![Held::default(); self.templates.len() + 1];
+    fn held(&self, sought: &Sought, verdict: Option<Verdict<'_>>, rows: &Picked) -> Result<Vec<Held>, BlockError> {
+        let (mut held, asked) = (vec![Held::default(); self.templates.len() + 1], self.kinds_among(rows)?);
         // Outside of a value a judge must see the whole line.
         let found = if verdict.is_some() { Hit::Perhaps } else { Hit::Yes };
-        if self.raw_rows > 0 {
+        if self.raw_rows > 0 && asked[0] {
             let (ends, raw) = self.raw()?;
-            held[0].rows = vec![Hit::No; self.raw_rows];
-            mark_pieces(sought, raw, ends, |row| held[0].rows[row] = found);
+            mark_pieces(sought, raw, ends, |row| held[0].mark(self.raw_rows, [(row, found)]));
         }
-        self.find_places(sought, found, &mut held)?;
-        let shapes = || {
-            let of = |template: &Template| std::iter::repeat_n(template.rows as usize, template.variables as usize);
-            Ok(self.shapes()?.iter().zip(self.templates.iter().flat_map(of)).collect())
+        self.find_places(sought, found, &asked, &mut held)?;
+        let is_open = |(kind, template): &(usize, &Template)| {
+            let is_known = held[*kind].how == How::All && found == Hit::Yes;
+            let can_hold = || sought.fits_a_word || memchr::memchr(QUOTED, self.template(template)).is_some();
+            asked[*kind] && !is_known && template.variables > 0 && can_hold()
         };
-        self.values.find(sought, verdict, shapes, |variable, hits| {
-            held[self.template_of(variable as u32) + 1].mark(hits);
-        })?;
+        let open: Vec<&Template> = (1..).zip(&self.templates).filter(is_open).map(|(_, template)| template).collect();
+        if !open.is_empty() {
+            let variables = open.iter().flat_map(|template| template.first..template.first + template.variables);
+            let mark = |variable, hits| {
+                let template = self.template_of(variable);
+                held[template + 1].mark(self.templates[template].rows as usize, hits);
+            };
+            self.values.find(sought, verdict, || self.shapes(), variables, mark)?;
+        }
         Ok(held)
+    }
+
+    /// Per kind of line whether one of some rows may be of it.
+    fn kinds_among(&self, rows: &Picked) -> Result<Vec<bool>, BlockError> {
+        let are_all = rows.len() == self.rows() as usize;
+        let mut asked = vec![are_all; self.templates.len() + 1];
+        if !are_all {
+            let kinds = self.kinds()?;
+            rows.iter().for_each(|row| asked[kinds.of(row)] = true);
+        }
+        Ok(asked)
+    }
+
+    /// What is known of each line, kind after kind, and where the lines of each kind begin.
+    fn hits(&self, held: &[Held]) -> (Vec<Hit>, Vec<usize>) {
+        let (mut hits, mut starts) = (Vec::with_capacity(self.rows() as usize), Vec::with_capacity(held.len()));
+        let counts = [self.raw_rows].into_iter().chain(self.templates.iter().map(|template| template.rows as usize));
+        for (Held { how, rows }, count) in held.iter().zip(counts) {
+            let least = match how {
+                How::Marked => Hit::No,
+                How::Perhaps => Hit::Perhaps,
+                How::All => Hit::Yes,
+            };
+            starts.push(hits.len());
+            hits.extend(rows.iter().map(|hit| least.max(*hit)));
+            hits.extend(std::iter::repeat_n(least, count - rows.len()));
+        }
+        (hits, starts)
     }
 
     /// Keeps the rows that hold what was looked for, or the others; `holds_line` says it of a rebuilt line.
@@ -218,37 +252,37 @@ impl Text {
             return Ok(());
         }
         let (kinds, mut lines, mut line, mut failed) = (self.kinds()?, self.lines()?, Vec::new(), None);
-        let mut rebuilt = 0;
-        rows.retain(|row| {
-            let Held { how, rows } = &held[kinds.of(row)];
-            // Ranks are not counted where no row is marked.
-            let marked = || if rows.is_empty() { Hit::No } else { rows[kinds.rank(row)] };
-            let hit = match how {
-                How::All => Hit::Yes,
-                How::Marked => marked(),
-                How::Perhaps => marked().max(Hit::Perhaps),
-            };
-            let is_held = hit == Hit::Yes
-                || hit == Hit::Perhaps && failed.is_none() && {
-                    line.clear();
-                    let mut outcome = lines.write(row, &mut line);
-                    rebuilt += line.len();
-                    // What is stored of lines says little of how long they are.
-                    if rebuilt > BLOCK_INFLATED_BYTES_MAX {
-                        outcome = Err(BlockError::Malformed { part: "lines" });
-                    }
-                    // The first error stands, whatever the rows behind it hold.
-                    failed = failed.take().or(outcome.err());
-                    holds_line(&line)
-                };
-            is_held == holds
+        let ((hits, starts), mut rebuilt) = (self.hits(held), 0);
+        let unknown = self.templates.iter().zip(&held[1..]).filter(|(_, held)| held.how == How::Perhaps);
+        let are_many = rows.len() * FEW_VALUES >= unknown.map(|(template, _)| template.rows as usize).sum();
+        rows.retain_masks(|rows| {
+            let mut known = [Hit::No as u8; WINDOW];
+            for (known, (kind, rank)) in known.iter_mut().zip(kinds.each(rows.clone())) {
+                *known = hits[starts[kind] + rank] as u8;
+            }
+            let [mut yes, perhaps] = [Hit::Yes, Hit::Perhaps].map(|hit| mask(&known, |known| is(known, hit as u8)));
+            for at in ones(perhaps) {
+                if failed.is_some() {
+                    break;
+                }
+                line.clear();
+                lines.are_many = are_many && held[kinds.of(rows.start + at)].how == How::Perhaps;
+                failed = lines.write(rows.start + at, &mut line).err();
+                rebuilt += line.len();
+                // What is stored of lines says little of how long they are.
+                if rebuilt > BLOCK_INFLATED_BYTES_MAX {
+                    failed = Some(BlockError::Malformed { part: "lines" });
+                }
+                yes |= u64::from(holds_line(&line)) << at;
+            }
+            if holds { yes } else { !yes & u64::MAX >> (WINDOW - rows.len()) }
         });
         failed.map_or(Ok(()), Err)
     }
 
     /// Finds the texts where they lie in constants, across these and words with digits, or perhaps in a part of what is quoted; such
     /// rows are `found`.
-    fn find_places(&self, sought: &Sought, found: Hit, held: &mut [Held]) -> Result<(), BlockError> {
+    fn find_places(&self, sought: &Sought, found: Hit, asked: &[bool], held: &mut [Held]) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
         sought.wanted.each(&self.texts, &mut |place, hit| {
             // Each of several places is looked for from the first template on.
@@ -261,7 +295,7 @@ impl Text {
             // What lies across two templates, or in what is said of one, is none.
             let is_inside = hit >= of.from as usize && hit + place.bytes.len() <= of.to as usize;
             let held = &mut held[template + 1];
-            if outcome.is_err() || !is_inside || held.how == How::All && found == Hit::Yes {
+            if outcome.is_err() || !is_inside || !asked[template + 1] || held.how == How::All && found == Hit::Yes {
                 return;
             }
             if place.words.is_empty() {
@@ -271,44 +305,38 @@ impl Text {
             } else {
                 let found = if place.is_certain { found } else { Hit::Perhaps };
                 let rows = self.rows_with(of, &place.words, hit);
-                outcome = rows.map(|mut rows| {
-                    rows.iter_mut().for_each(|hit| *hit = found.min(*hit));
-                    held.mark(rows);
-                });
+                let at_most_found = |(rank, hit): (usize, Hit)| (rank, found.min(hit));
+                outcome = rows.map(|rows| held.mark(of.rows as usize, rows.into_iter().map(at_most_found)));
             }
         });
         outcome
     }
 
     /// The rows of a template whose variables hold words from a place on; there is at least one such variable.
-    fn rows_with(&self, template: &Template, words: &[Words], hit: usize) -> Result<Vec<Hit>, BlockError> {
-        let before = &self.texts[template.from as usize..hit];
-        let first = template.first + memchr::memchr2_iter(WORD, QUOTED, before).count() as u32;
-        let mut conditions: Vec<(u32, &Words)> = (first..).zip(words).collect();
-        // Whole words come first, for they leave the fewest rows.
-        conditions.sort_by_key(|(_, words)| words.fit != Fit::Whole);
-        let Some(((variable, words), rest)) = conditions.split_first() else { return Ok(Vec::new()) };
+    fn rows_with(&self, template: &Template, words: &[Words], hit: usize) -> Result<Hits, BlockError> {
+        let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
+        let conditions = || (first..).zip(words);
+        // A whole word comes first, for it leaves the fewest rows.
+        let (best, words) = conditions().min_by_key(|(_, words)| words.fit != Fit::Whole).expect("there is a word");
         let fits = match (words.fit, words.words.as_slice()) {
             (Fit::Whole, [word]) => Fits::Whole(word),
             (Fit::End, [word]) => Fits::End(word),
             _ => Fits::Other(words.digits),
         };
-        let (shape, count) = (&self.shapes()?[*variable as usize], template.rows as usize);
+        let (shape, count) = self.shapes()?.get(best)?;
         let mut rows = shape.marked(&self.values, count, None, fits, &|value| words.fit(value).into())?;
-        if mutant!(SeamsUnchecked) {
-            return Ok(rows);
-        }
         let mut value = Vec::new();
-        for (variable, words) in rest {
-            if !rows.contains(&Hit::Yes) {
+        for (variable, words) in conditions().filter(|(variable, _)| *variable != best) {
+            if rows.is_empty() || mutant!(SeamsUnchecked) {
                 break;
             }
-            let values = self.open_values(*variable)?;
-            for (at, hit) in rows.iter_mut().enumerate().filter(|(_, hit)| **hit == Hit::Yes) {
+            let values = self.open_values(variable)?;
+            for (at, hit) in &mut rows {
                 value.clear();
-                values.write(at, &mut value)?;
+                values.write(*at, &mut value)?;
                 *hit = words.fit(&value).into();
             }
+            rows.retain(|(_, hit)| *hit == Hit::Yes);
         }
         Ok(rows)
     }

@@ -8,11 +8,14 @@ use super::super::column::{Reader, read_lengths};
 use super::super::frame::Container;
 use super::super::kinds::Kinds;
 use super::super::picked::Picked;
-use super::super::values::{Cursor, Shape, Stored, Values};
+use super::super::values::{FEW_VALUES, SLACK, Shapes, Stored, Values};
 use super::super::{BlockError, once};
 use super::Columns;
-use super::cut::{QUOTED, WORD};
-use crate::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX};
+use super::cut::{self, QUOTED, WORD};
+use super::unpacked::Unpacked;
+use crate::limits::{
+    BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
+};
 
 /// One template: a range of the column of templates.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +42,7 @@ pub(in super::super) struct Text {
     /// How many lines have no template.
     pub(super) raw_rows: usize,
     raw: OnceCell<(Vec<u32>, Bytes)>,
-    shapes: OnceCell<Vec<Shape>>,
+    shapes: OnceCell<Shapes>,
     kinds: OnceCell<Kinds>,
 }
 
@@ -73,31 +76,26 @@ impl Text {
         })
     }
 
+    /// The same of the lines of a block.
+    pub(in super::super) fn of_lines(block: &Container) -> Result<Self, BlockError> {
+        Some(Self::open(block, &super::LINES)?).filter(|text| text.rows == block.head.rows).ok_or(malformed("lines"))
+    }
+
     /// How many lines there are.
     pub(in super::super) fn rows(&self) -> u32 {
         self.rows
     }
 
     /// Where the values of every variable lie, in the order of the templates.
-    pub(super) fn shapes(&self) -> Result<&[Shape], BlockError> {
-        let read = || {
-            let mut cursor = Cursor::new(&self.values)?;
-            let mut shapes =
-                Vec::with_capacity(self.templates.last().map_or(0, |last| last.first + last.variables) as usize);
-            for template in &self.templates {
-                for _ in 0..template.variables {
-                    shapes.push(cursor.shape(template.rows as usize)?);
-                }
-            }
-            if cursor.is_at_end() { Ok(shapes) } else { Err(malformed("variables")) }
-        };
-        once(&self.shapes, read).map(Vec::as_slice)
+    pub(super) fn shapes(&self) -> Result<&Shapes, BlockError> {
+        let counts = self.templates.iter().map(|template| (template.variables, template.rows));
+        once(&self.shapes, || Shapes::read(&self.values, counts))
     }
 
     /// The values of one variable, by its number among those of all templates.
     pub(super) fn open_values(&self, variable: u32) -> Result<Values<'_>, BlockError> {
-        let rows = self.templates[self.template_of(variable)].rows;
-        self.shapes()?[variable as usize].open(&self.values, rows as usize)
+        let (shape, count) = self.shapes()?.get(variable)?;
+        shape.open(&self.values, count)
     }
 
     /// The template that has a variable.
@@ -131,16 +129,27 @@ impl Text {
         &self.texts[template.from as usize..template.to as usize]
     }
 
+    /// The line of this rank among those without a template.
+    pub(super) fn raw_line(&self, rank: usize) -> Result<&[u8], BlockError> {
+        let (ends, raw) = self.raw()?;
+        let from = if rank == 0 { 0 } else { ends[rank - 1] };
+        Ok(&raw[from as usize..ends[rank] as usize])
+    }
+
     /// Its lines, to be rebuilt one by one.
     pub(in super::super) fn lines(&self) -> Result<Lines<'_>, BlockError> {
         let open = self.templates.iter().map(|_| None).collect();
-        Ok(Lines { text: self, kinds: self.kinds()?, open })
+        Ok(Lines { text: self, kinds: self.kinds()?, open, pool: Vec::new(), are_many: false })
     }
 
     /// The lines of some rows one after the other, and the end of each.
     pub(in super::super) fn read(&self, rows: &Picked) -> Result<(Vec<u32>, String), BlockError> {
         let malformed = || malformed("lines");
         let (mut lines, mut out, mut ends) = (self.lines()?, Vec::new(), Vec::with_capacity(rows.len()));
+        lines.are_many = rows.len() * FEW_VALUES >= self.rows as usize;
+        if rows.len() == self.block.head.rows as usize {
+            out.reserve(self.block.head.raw_bytes.min(2 * BLOCK_RAW_BYTES as u64) as usize + SLACK);
+        }
         for row in rows.iter() {
             lines.write(row, &mut out)?;
             let end = u32::try_from(out.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
@@ -156,51 +165,70 @@ impl Text {
 pub(in super::super) struct Lines<'a> {
     text: &'a Text,
     kinds: &'a Kinds,
-    open: Vec<Option<OpenTemplate<'a>>>,
+    open: Vec<Option<Box<Open<'a>>>>,
+    /// The long values of the unpacked templates.
+    pool: Vec<u8>,
+    /// Whether many lines of the next template are known to be asked for.
+    pub(super) are_many: bool,
 }
 
-/// What is constant before the first variable, and each variable with what is constant behind it.
-type OpenTemplate<'a> = (&'a [u8], Vec<(Values<'a>, &'a [u8])>);
+/// A template of which lines were asked for.
+#[derive(Debug)]
+enum Open<'a> {
+    /// What is constant before the first variable, and each variable with what is constant behind it. After `left` more lines it
+    /// is unpacked.
+    Few {
+        before: &'a [u8],
+        variables: Vec<(Values<'a>, &'a [u8])>,
+        left: usize,
+    },
+    Many(Unpacked),
+}
 
-impl<'a> Lines<'a> {
+impl Lines<'_> {
     /// Appends the line of a row.
+    #[inline]
     pub(in super::super) fn write(&mut self, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
-        let at = self.kinds.rank(row);
+        let (text, at) = (self.text, self.kinds.rank(row));
         let Some(number) = self.kinds.of(row).checked_sub(1) else {
-            let (ends, raw) = self.text.raw()?;
-            let from = if at == 0 { 0 } else { ends[at - 1] };
-            out.extend_from_slice(&raw[from as usize..ends[at] as usize]);
+            out.extend_from_slice(text.raw_line(at)?);
             return Ok(());
         };
-        let (before, variables) = match &mut self.open[number] {
-            Some(open) => open,
-            open => open.insert(open_template(self.text, &self.text.templates[number])?),
+        let template = &text.templates[number];
+        let mut unpack = || Unpacked::new(text, template, &mut self.pool).map(Open::Many);
+        let open = match &mut self.open[number] {
+            Some(open) if !matches!(**open, Open::Few { left: 0, .. }) => open,
+            open @ None if !self.are_many => open.insert(Box::new(open_template(text, template)?)),
+            open => open.insert(Box::new(unpack()?)),
         };
-        let start = out.len();
-        out.extend_from_slice(before);
-        for (values, behind) in variables {
-            values.write(at, out)?;
-            // What is stored of a line says little of how long it is.
-            if out.len() - start > BLOCK_INFLATED_BYTES_MAX {
-                return Err(malformed("lines"));
+        match &mut **open {
+            Open::Many(unpacked) => unpacked.write(at, &self.pool, out),
+            Open::Few { before, variables, left } => {
+                *left -= 1;
+                let start = out.len();
+                out.extend_from_slice(before);
+                for (values, behind) in variables {
+                    values.write(at, out)?;
+                    // What is stored of a line says little of how long it is.
+                    if out.len() - start > BLOCK_INFLATED_BYTES_MAX {
+                        return Err(malformed("lines"));
+                    }
+                    out.extend_from_slice(behind);
+                }
             }
-            out.extend_from_slice(behind);
         }
         Ok(())
     }
 }
 
-fn open_template<'a>(text: &'a Text, template: &Template) -> Result<OpenTemplate<'a>, BlockError> {
-    let (bytes, mut variable) = (text.template(template), template.first);
-    let mut parts = bytes.split(|byte| matches!(*byte, WORD | QUOTED));
+fn open_template<'a>(text: &'a Text, template: &Template) -> Result<Open<'a>, BlockError> {
+    let mut parts = text.template(template).split(|byte| matches!(*byte, WORD | QUOTED));
     let before = parts.next().expect("even nothing has a first part");
     let mut variables = Vec::with_capacity(template.variables as usize);
-    for behind in parts {
-        let values = text.shapes()?[variable as usize].open(&text.values, template.rows as usize)?;
-        variables.push((values, behind));
-        variable += 1;
+    for (variable, behind) in (template.first..).zip(parts) {
+        variables.push((text.open_values(variable)?, behind));
     }
-    Ok((before, variables))
+    Ok(Open::Few { before, variables, left: (template.rows as usize / FEW_VALUES).max(FEW_VALUES) })
 }
 
 /// How many lines there are, and the templates of most of them.
@@ -215,7 +243,7 @@ fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
         let rows = u32::try_from(reader.varint()?).ok()?;
         let len = usize::try_from(reader.varint()?).ok()?;
         let from = u32::try_from(bytes.len() - reader.0.len()).ok()?;
-        let variables = memchr::memchr2_iter(WORD, QUOTED, reader.take(len)?).count();
+        let variables = cut::variables(reader.take(len)?);
         if variables > TEMPLATE_VARIABLES_MAX || templates.len() == TEMPLATES_MAX {
             return None;
         }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
 
+use super::cut::is_word;
 use super::wanted::Wanted;
 
 /// Texts to look for; none of them is empty.
@@ -13,6 +14,8 @@ use super::wanted::Wanted;
 pub struct Sought {
     finder: Together,
     pub(super) wanted: Wanted,
+    /// Whether one can lie within a word. Otherwise only a quoted variable can hold one.
+    pub(super) fits_a_word: bool,
     /// What finds them in values that are stored as digits.
     pub(in super::super) digits: Digits,
 }
@@ -63,7 +66,8 @@ impl Sought {
             }
         };
         let digits = Digits::of(texts.iter().map(Vec::as_slice));
-        Some(Self { finder, wanted: Wanted::new(&texts), digits })
+        let fits_a_word = texts.iter().any(|text| text.iter().all(|byte| is_word(*byte)));
+        Some(Self { finder, fits_a_word, wanted: Wanted::new(&texts), digits })
     }
 
     /// The text that ends first in another, and of those the first or any.

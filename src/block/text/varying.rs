@@ -189,7 +189,7 @@ impl Text {
                 line.push(*byte);
                 continue;
             }
-            let (start, shape) = (line.len(), &self.shapes()?[variable as usize]);
+            let (start, shape) = (line.len(), self.shapes()?.get(variable)?.0);
             let mut kind = shape.kind(&self.values, *byte == QUOTED)?;
             if matches!(kind, Kind::Quoted | Kind::Escaped) && !shape.is_same_alone() {
                 unless_escaped |= kind == Kind::Escaped;

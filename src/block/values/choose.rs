@@ -1,15 +1,18 @@
 //! Chooses how the values of a variable are stored: by what they look like, and by how many bits that is about to take. It
 //! does not write them.
 
-use xxhash_rust::xxh3::xxh3_64;
+use std::cmp::Reverse;
 
-use super::super::numbering::Numbering;
-use super::{COMMON_MAX, DIGITS_MAX, WORDS_MAX};
+use super::{COMMON_MAX, Value, WORDS_MAX};
 
 /// Bits that a byte of text takes once it is packed, about.
 const BITS_PER_BYTE: u64 = 5;
-/// A value that comes more rarely is not a common one.
-const COMMON_LEAST: u32 = 4;
+/// Bits that one more shape takes, about.
+const SHAPE_BITS: u64 = 16;
+/// So few distinct values are stored as words wherever that saves anything: tallies count those.
+const FEW_WORDS: u64 = 16;
+/// Entropies are counted in this part of a bit.
+const FRACTION: u64 = 256;
 /// Values come as steps where the mean step is so many times smaller than their range.
 const STEPS_FROM: u64 = 16;
 
@@ -27,76 +30,97 @@ pub(super) enum Plain {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Repeated {
     No,
-    Words,
-    /// The numbers of the common values.
+    /// The numbers of all distinct values, in the order to store them in.
+    Words(Vec<u32>),
+    /// The same of the common values.
     Common(Vec<u32>),
 }
 
 /// The distinct values of a column.
 #[derive(Debug, Default)]
 pub(super) struct Distinct {
-    numbering: Numbering,
-    /// Per distinct value where it first comes, and how often it does.
-    pub(super) firsts: Vec<u32>,
-    counts: Vec<u32>,
+    /// An open table of their numbers, at most a quarter full.
+    slots: Vec<u32>,
+    /// Each in the order in which they first come, and how often it comes.
+    pub(super) values: Vec<(Value, u32)>,
     /// Per value its number among them.
     pub(super) of: Vec<u32>,
 }
 
 impl Distinct {
-    /// Numbers the values as they first come. Numbers are told apart as such, which is faster.
-    pub(super) fn count(&mut self, values: &[&[u8]], plain: &Plain) {
-        match plain {
-            Plain::Numbers(_, numbers) | Plain::Steps(_, numbers) => {
-                self.count_by(numbers, |number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    /// Numbers the values as they first come.
+    pub(super) fn count(&mut self, values: &[Value]) {
+        const FREE: u32 = u32::MAX;
+        let size = (4 * values.len()).next_power_of_two();
+        self.slots.clear();
+        self.slots.resize(size, FREE);
+        self.values.resize(values.len(), (Value::default(), 0));
+        self.of.resize(values.len(), 0);
+        let (slots, distinct, mut next) = (&mut self.slots[..size], &mut self.values[..], 0);
+        for (value, of) in values.iter().zip(&mut self.of) {
+            let hash = u128::from(value.bits()) * 0x9e37_79b9_7f4a_7c15;
+            let mut at = (hash >> 64 ^ hash >> 40) as usize & (size - 1);
+            // A free slot reads as the next number, which holds this value. So no branch asks whether the value is new.
+            distinct[next as usize] = (*value, 0);
+            while distinct[slots[at].min(next) as usize].0 != *value {
+                at = (at + 1) & (size - 1);
             }
-            Plain::Hex(_) | Plain::Texts => self.count_by(values, |value| xxh3_64(value)),
+            *of = slots[at].min(next);
+            slots[at] = *of;
+            distinct[*of as usize].1 += 1;
+            next += u32::from(*of == next);
         }
-    }
-
-    fn count_by<T: PartialEq>(&mut self, values: &[T], hash: impl Fn(&T) -> u64) {
-        let Self { numbering, firsts, counts, of } = self;
-        numbering.begin(values.len().min(1_024));
-        firsts.clear();
-        counts.clear();
-        of.clear();
-        for (at, value) in (0_u32..).zip(values) {
-            let known = |number: u32| values[firsts[number as usize] as usize] == *value;
-            let (number, new) = numbering.number(hash(value), known);
-            if new {
-                firsts.push(at);
-                counts.push(0);
-            }
-            counts[number as usize] += 1;
-            of.push(number);
-        }
+        self.values.truncate(next as usize);
     }
 
     /// Chooses for values that take `each` so many bits one by one.
     pub(super) fn choose(&self, each: u64) -> Repeated {
-        let (count, known) = (self.of.len() as u64, self.firsts.len() as u64);
+        let (count, known) = (self.of.len() as u64, self.values.len() as u64);
+        let times = |number: &u32| u64::from(self.values[*number as usize].1);
+        // Bits of the indexes of a value that comes so often, in fractions.
+        let index = |times: u64| times * (log2(count) - log2(times.max(1)));
+        let mut repeated: Vec<u32> = (0..known as u32).filter(|number| times(number) > 1).collect();
+        let single = known - repeated.len() as u64;
+        let entropy = repeated.iter().map(times).map(index).sum::<u64>() + single * index(1);
+        // An index takes a bit at least, and two planes are packed apart.
+        let indexes = (entropy / FRACTION).max(count) + if known > 256 { count / 2 } else { 0 };
+        let words = if known <= WORDS_MAX as u64 { known * each + indexes } else { u64::MAX };
+
+        // Variables share the code of their frame. It fits all where the most frequent value of each has the same index.
+        if repeated.len() > COMMON_MAX {
+            repeated.select_nth_unstable_by_key(COMMON_MAX, |number| (Reverse(times(number)), *number));
+            repeated.truncate(COMMON_MAX);
+        }
+        repeated.sort_unstable_by_key(|number| (Reverse(times(number)), *number));
+        let (mut rest, mut entropy, mut best) = (count, 0, (u64::MAX, 0));
+        for (common, times) in (1..known).zip(repeated.iter().map(times)) {
+            rest -= times;
+            entropy += index(times);
+            let indexes = ((entropy + index(rest)) / FRACTION).max(count);
+            best = best.min(((common + rest) * each + indexes + SHAPE_BITS, common as usize));
+        }
+
         let plain = count * each;
-        let words = if known <= WORDS_MAX as u64 { known * each + count * bits(known) } else { u64::MAX };
-        if words <= plain && known <= 16 {
-            return Repeated::Words;
-        }
-        let is_common = |number: &u32| self.counts[*number as usize] >= COMMON_LEAST;
-        let mut common: Vec<u32> = (0..known as u32).filter(is_common).collect();
-        if common.len() > COMMON_MAX {
-            common.select_nth_unstable_by_key(COMMON_MAX, |number| std::cmp::Reverse(self.counts[*number as usize]));
-            common.truncate(COMMON_MAX);
-            common.sort_unstable();
-        }
-        let covered: u64 = common.iter().map(|number| u64::from(self.counts[*number as usize])).sum();
-        let some = (common.len() as u64 + count - covered) * each + count * bits(common.len() as u64 + 1);
-        if words <= plain && words <= some {
-            Repeated::Words
-        } else if covered > 0 && covered < count && some + count < plain {
-            Repeated::Common(common)
+        if words <= plain && (known <= FEW_WORDS || words <= best.0) {
+            let mut order: Vec<u32> = (0..known as u32).collect();
+            if known <= 256 {
+                order.sort_by_key(|number| Reverse(times(number)));
+            }
+            Repeated::Words(order)
+        } else if best.0 < plain {
+            repeated.truncate(best.1);
+            Repeated::Common(repeated)
         } else {
             Repeated::No
         }
     }
+}
+
+/// The binary logarithm in fractions, by a parabola between powers of two. Whole numbers give the same blocks on every machine.
+fn log2(number: u64) -> u64 {
+    let whole = u64::from(number.ilog2());
+    let part = ((number * FRACTION) >> whole) - FRACTION;
+    whole * FRACTION + part + part * (FRACTION - part) / (3 * FRACTION)
 }
 
 /// Bits that tell so many things apart.
@@ -105,8 +129,8 @@ fn bits(things: u64) -> u64 {
 }
 
 /// How values are stored one by one, and about how many bits each then takes.
-pub(super) fn plain(values: &[&[u8]]) -> (Plain, u64) {
-    if let Some((digits, numbers)) = numbers(values) {
+pub(super) fn plain(values: &[Value], pool: &[u8]) -> (Plain, u64) {
+    if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));
         let steps = numbers.windows(2).map(|pair| u128::from(pair[0].abs_diff(pair[1]))).sum::<u128>();
         let mean = steps / (numbers.len() as u128 - 1).max(1);
@@ -116,7 +140,7 @@ pub(super) fn plain(values: &[&[u8]]) -> (Plain, u64) {
             (Plain::Numbers(digits, numbers), bits((most - least).saturating_add(1)))
         };
     }
-    if let Some(digits) = hex(values) {
+    if let Some(digits) = hex(values, pool) {
         return (Plain::Hex(digits), 4 * u64::from(digits));
     }
     let bytes: u64 = values.iter().map(|value| value.len() as u64 + 1).sum();
@@ -124,29 +148,22 @@ pub(super) fn plain(values: &[&[u8]]) -> (Plain, u64) {
 }
 
 /// The values as numbers, where they can be written back from them.
-fn numbers(values: &[&[u8]]) -> Option<(u8, Vec<u64>)> {
-    let len = values[0].len();
-    let (mut alike, mut padded) = (true, false);
-    let mut out = Vec::with_capacity(values.len());
+fn numbers(values: &[Value], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
+    let (mut out, mut padded) = (Vec::with_capacity(values.len()), false);
     for value in values {
-        if value.is_empty() || value.len() > DIGITS_MAX {
-            return None;
-        }
-        alike &= value.len() == len;
-        padded |= value[0] == b'0' && value.len() > 1;
-        let mut number = 0;
-        for byte in *value {
-            number = number * 10 + u64::from(byte.is_ascii_digit().then(|| byte - b'0')?);
-        }
+        let (number, has_zero) = value.number(pool)?;
+        padded |= has_zero;
         out.push(number);
     }
-    (alike || !padded).then_some((if padded { len as u8 } else { 0 }, out))
+    let len = if padded { values[0].len() } else { 0 };
+    (!padded || values.iter().all(|value| value.len() == len)).then_some((len as u8, out))
 }
 
 /// How many hexadecimal digits each value is, where all are as many.
-fn hex(values: &[&[u8]]) -> Option<u8> {
+fn hex(values: &[Value], pool: &[u8]) -> Option<u8> {
     let digits = u8::try_from(values[0].len()).ok().filter(|digits| *digits >= 4)?;
-    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    let fits = |value: &&[u8]| value.len() == usize::from(digits) && value.iter().all(is_digit);
+    // Digits and letters come at random, so a branch on each would be slow.
+    let and_digit = |all: bool, byte: &u8| all & (byte.is_ascii_digit() | (b'a'..=b'f').contains(byte));
+    let fits = |value: &Value| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
     values.iter().all(fits).then_some(digits)
 }

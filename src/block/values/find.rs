@@ -5,8 +5,9 @@ use super::super::BlockError;
 use super::super::picked::Picked;
 use super::super::planes::Numbers;
 use super::super::text::{Digits, Sought, mark_pieces};
-use super::read::{Values, write_number};
-use super::{Shape, Stored, Texts, TextsIn, malformed};
+use super::read::Values;
+use super::value::write_number;
+use super::{Shape, Shapes, Stored, Texts, TextsIn, malformed};
 
 /// Whether something is what is looked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +27,12 @@ impl From<bool> for Hit {
 
 /// Whether a value is a hit that holds a text looked for.
 pub(in super::super) type Verdict<'a> = &'a dyn Fn(&[u8]) -> Hit;
+
+/// The positions of the values that are hits, each once and in any order.
+pub(in super::super) type Hits = Vec<(usize, Hit)>;
+
+/// So few distinct values are looked for in an index one by one.
+const FEW_WORDS: usize = 4;
 
 /// What a value must be, as far as that helps to find it.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +55,7 @@ impl Fits<'_> {
 }
 
 impl Shape {
-    /// Per value whether it is a hit, of `count` values; `known` as for [`Shape::open_with`]. Where no distinct one is, it is not
+    /// The hits among `count` values; `known` as for [`Shape::open_with`]. Where no distinct one is, it is not
     /// read which value is which.
     pub(in super::super) fn marked(
         &self,
@@ -57,35 +64,51 @@ impl Shape {
         known: Option<&[Hit]>,
         fits: Fits<'_>,
         hit: Verdict<'_>,
-    ) -> Result<Vec<Hit>, BlockError> {
-        let is_any = |hits: &[Hit]| hits.iter().any(|hit| *hit > Hit::No);
-        let mut marked = vec![Hit::No; count];
+    ) -> Result<Hits, BlockError> {
+        let mut marked = Hits::new();
         match self {
             Self::Words { count: distinct, words, .. } => {
                 let hits = words.marked(stored, *distinct as usize, known, fits, hit)?;
-                if is_any(&hits) {
+                if !hits.is_empty() {
                     let index = self.index(stored, count)?;
-                    marked.iter_mut().enumerate().for_each(|(at, hit)| *hit = hits[index.get(at)]);
+                    marked = with_words(&hits, index.low, |at| index.get(at));
                 }
             }
             Self::Common { both, .. } => {
                 let of = |(count, shape): &(u32, Self)| shape.marked(stored, *count as usize, known, fits, hit);
                 let (hits, others) = (of(&both[0])?, of(&both[1])?);
-                if is_any(&hits) || is_any(&others) {
-                    let (index, before) = self.index_of_common(stored, count)?;
-                    let further = usize::from(mutant!(RareValueOfNextRow));
-                    for (at, hit) in marked.iter_mut().enumerate() {
-                        let other = || others[(before[at] as usize + further).min(others.len() - 1)];
-                        *hit = hits.get(usize::from(index[at])).copied().unwrap_or_else(other);
-                    }
+                if !hits.is_empty() || !others.is_empty() {
+                    let (index, rare) = self.index_of_common(stored, count)?;
+                    let off = usize::from(mutant!(RareValueOfNextRow));
+                    marked = with_words(&hits, index, |at| index[at].into());
+                    marked.extend(others.into_iter().map(|(rank, hit)| (rare.position(rank.saturating_sub(off)), hit)));
                 }
             }
+            Self::Numbers { .. } if fits.digits().number.is_none() => {}
+            Self::Hex { .. } if !fits.digits().hex => {}
             Self::Same { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::Texts { .. } => {
-                self.open_with(stored, count, known)?.positions(fits, hit, &mut |at, hit| marked[at] = hit)?;
+                self.open_with(stored, count, known)?.positions(fits, hit, &mut |at, hit| marked.push((at, hit)))?;
             }
         }
         Ok(marked)
     }
+}
+
+/// The values whose word is a hit. `word_at` gives the word of a value, and `low` has its low byte.
+fn with_words(words: &Hits, low: &[u8], word_at: impl Fn(usize) -> usize) -> Hits {
+    let mut marked = Hits::new();
+    if words.len() <= FEW_WORDS {
+        for (word, hit) in words {
+            let found = memchr::memchr_iter(*word as u8, low).filter(|at| word_at(*at) == *word);
+            marked.extend(found.map(|at| (at, *hit)));
+        }
+    } else {
+        let mut hits = vec![Hit::No; words.iter().map(|(word, _)| word + 1).fold(256, usize::max)];
+        words.iter().for_each(|(word, hit)| hits[*word] = *hit);
+        let hit = |at| hits.get(word_at(at)).filter(|hit| **hit > Hit::No).map(|hit| (at, *hit));
+        marked.extend((0..low.len()).filter_map(hit));
+    }
+    marked
 }
 
 impl Values<'_> {
@@ -111,11 +134,7 @@ impl Values<'_> {
                 }
             }
             Self::Steps(_, numbers) => self.find_written(numbers.len(), hit, met)?,
-            Self::Hex(digits, bytes) => {
-                if fits.digits().hex {
-                    self.find_written(bytes.len() / digits.div_ceil(2), hit, met)?;
-                }
-            }
+            Self::Hex(digits, bytes) => self.find_written(bytes.len() / digits.div_ceil(2), hit, met)?,
         }
         Ok(())
     }
@@ -205,15 +224,15 @@ impl Stored {
         }
     }
 
-    /// Finds the values that hold one of some texts and are hits: all of them, or as the `verdict` says. `shapes` gives every
-    /// variable with the number of its values, and is asked only where one may hold a text; `met` is told the variable, and
-    /// of each of its values whether it is a hit.
+    /// Finds the values of some variables that hold one of some texts and are hits: all of them, or as the `verdict` says.
+    /// `shapes` is asked only where one may hold a text.
     pub(in super::super) fn find<'s>(
         &self,
         sought: &Sought,
         verdict: Option<Verdict<'_>>,
-        shapes: impl Fn() -> Result<Vec<(&'s Shape, usize)>, BlockError>,
-        mut met: impl FnMut(usize, Vec<Hit>),
+        shapes: impl Fn() -> Result<&'s Shapes, BlockError>,
+        variables: impl Iterator<Item = u32>,
+        mut met: impl FnMut(u32, Hits),
     ) -> Result<(), BlockError> {
         let Digits { number, hex: is_hex } = sought.digits;
         let mut texts = self.texts_with(sought)?;
@@ -235,16 +254,19 @@ impl Stored {
             Some(verdict) => verdict(value),
             None => Hit::Yes,
         };
-        for (variable, (shape, count)) in shapes()?.into_iter().enumerate() {
-            let may_hold = shape.is_same()
-                || in_texts && shape.has_texts(&texts, count)
-                || number.is_some() && shape.has_digits(false)
-                || is_hex && shape.has_digits(true);
-            if may_hold {
-                let hits = shape.marked(self, count, Some(&texts), Fits::Other(sought.digits), &hit)?;
-                if hits.iter().any(|hit| *hit > Hit::No) {
-                    met(variable, hits);
-                }
+        let shapes = shapes()?;
+        let ends = shapes.ends();
+        let mut in_shape = vec![false; ends.len()];
+        mark_pieces(sought, self.shapes()?, &ends, |variable| in_shape[variable] = true);
+        for variable in variables {
+            let own = texts.get(shapes.texts(variable)).ok_or_else(malformed)?;
+            let is_seen = in_shape[variable as usize] || in_texts && own.iter().any(|hit| *hit > Hit::No);
+            if !is_seen && !is_hex {
+                continue;
+            }
+            let (shape, count) = shapes.get(variable)?;
+            if is_seen || number.is_some() && shape.has_digits(false) || shape.has_digits(true) {
+                met(variable, shape.marked(self, count, Some(&texts), Fits::Other(sought.digits), &hit)?);
             }
         }
         Ok(())

@@ -16,8 +16,10 @@
 //! 5 words    varint number of distinct values, u8 planes of an index; the column of indexes holds the number of each value
 //!            among them, low bytes first; the shape of the distinct values follows, one of those above
 //! 6 common   varint number of common values, varint number of the rest: the column of indexes holds a byte for each value, its
-//!            number among the common ones, or how many these are; the shapes of both follow, each one of the first five
+//!            number among the common ones, or any greater number; the shapes of both follow, each one of the first five
 //! ```
+//!
+//! Distinct and common values may stand in any order, and are no more than the values.
 //!
 //! The columns of numbers, noise, indexes and hex, where they are long, are cut into frames between two variables: who needs the values
 //! of few reads few frames.
@@ -32,8 +34,10 @@
 mod choose;
 mod find;
 mod read;
+mod shapes;
 #[cfg(test)]
 mod tests;
+mod value;
 mod write;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -47,8 +51,10 @@ use super::planes::Layout;
 use super::text::{self, Kind, Lines, Text};
 use super::{BlockError, once};
 
-pub(super) use find::{Fits, Hit, Verdict};
-pub(super) use read::{Cursor, Values};
+pub(super) use find::{Fits, Hit, Hits, Verdict};
+pub(super) use read::Values;
+pub(super) use shapes::{Cursor, Shapes};
+pub(super) use value::{Interner, SLACK, Value, overwrite};
 pub(super) use write::Stores;
 
 const SAME: u8 = 0;
@@ -61,8 +67,8 @@ const COMMON: u8 = 6;
 const TEXT_KINDS: [(u8, Kind); 4] = [(4, Kind::Text), (7, Kind::Plain), (8, Kind::Escaped), (9, Kind::Quoted)];
 /// Digits of a number: 10^19 fits 64 bits.
 const DIGITS_MAX: usize = 19;
-/// Digits of any number of 64 bits, which damaged values may be.
-const NUMBER_BYTES_MAX: usize = 20;
+/// Values are read one by one while fewer than one in so many are asked for.
+pub(super) const FEW_VALUES: usize = 8;
 /// Distinct values that are looked up by an index.
 const WORDS_MAX: usize = 1 << 16;
 /// Common values: an index of one byte names them, and the rest.
@@ -222,6 +228,10 @@ impl Stored {
 
 /// What a text is between two quotes.
 fn kind_of(text: &[u8]) -> Kind {
+    // No early end: that makes it one pass of vector instructions.
+    if !text.iter().fold(false, |met, byte| met | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\')) {
+        return Kind::Plain;
+    }
     let (mut kind, mut bytes) = (Kind::Plain, text.iter());
     while let Some(byte) = bytes.next() {
         kind = kind.max(match byte {
@@ -293,26 +303,6 @@ impl Shape {
             Self::Same { .. } | Self::Numbers { .. } | Self::Hex { .. } | Self::Texts { .. } | Self::Common { .. } => {
                 None
             }
-        }
-    }
-
-    /// Whether some values are the same, and lie among the shapes.
-    fn is_same(&self) -> bool {
-        match self {
-            Self::Same { .. } => true,
-            Self::Words { words, .. } => words.is_same(),
-            Self::Common { both, .. } => both.iter().any(|(_, shape)| shape.is_same()),
-            Self::Numbers { .. } | Self::Hex { .. } | Self::Texts { .. } => false,
-        }
-    }
-
-    /// Whether one of its texts, of `count` values, is a hit.
-    fn has_texts(&self, held: &[Hit], count: usize) -> bool {
-        match self {
-            Self::Texts { first, .. } => held.iter().skip(*first as usize).take(count).any(|hit| *hit > Hit::No),
-            Self::Words { words, count, .. } => words.has_texts(held, *count as usize),
-            Self::Common { both, .. } => both.iter().any(|(count, shape)| shape.has_texts(held, *count as usize)),
-            Self::Same { .. } | Self::Numbers { .. } | Self::Hex { .. } => false,
         }
     }
 

@@ -1,112 +1,13 @@
-//! Reads values back: first their shapes, which say where each variable lies, and of the other columns only what is asked for.
-//! Whatever the bytes say, it ends with values or with an error.
+//! Reads values back by their shapes, and of the columns only what is asked for. Whatever the bytes say, it ends with values or with
+//! an error.
 
 use super::super::BlockError;
-use super::super::column::{Reader, unzigzag};
-use super::super::planes::{Layout, Numbers};
-use super::{
-    COMMON, COMMON_MAX, DIGITS_MAX, HEX, Hit, NUMBER_BYTES_MAX, NUMBERS, SAME, STEPS, Shape, SingleTexts, Store,
-    Stored, TEXT_KINDS, WORDS, WORDS_MAX, malformed,
-};
-
-/// Reads the shapes, and how far the columns are taken by those read so far.
-#[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Cursor<'a> {
-    /// The column of shapes, and how much of it is read.
-    all: &'a [u8],
-    shapes: usize,
-    numbers: usize,
-    noise: usize,
-    indexes: usize,
-    hex: usize,
-    texts: usize,
-}
-
-/// Takes so much of a column: where that begins.
-fn take(at: &mut usize, bytes: usize) -> Option<u32> {
-    let from = u32::try_from(*at).ok()?;
-    *at = at.checked_add(bytes)?;
-    Some(from)
-}
-
-impl<'a> Cursor<'a> {
-    /// One before the first.
-    pub(in super::super) fn new(stored: &'a Stored) -> Result<Self, BlockError> {
-        Ok(Self { all: stored.shapes()?, shapes: 0, numbers: 0, noise: 0, indexes: 0, hex: 0, texts: 0 })
-    }
-
-    /// The shape of the next variable, of `count` values.
-    pub(in super::super) fn shape(&mut self, count: usize) -> Result<Shape, BlockError> {
-        self.read(count).ok_or_else(malformed)
-    }
-
-    fn read(&mut self, count: usize) -> Option<Shape> {
-        let all = self.all;
-        let mut shapes = Reader(&all[self.shapes..]);
-        match shapes.byte()? {
-            WORDS => {
-                let distinct =
-                    u32::try_from(shapes.varint()?).ok().filter(|distinct| *distinct as usize <= WORDS_MAX)?;
-                let planes = shapes.byte().filter(|planes| matches!(planes, 1 | 2))?;
-                let indexes = take(&mut self.indexes, usize::from(planes).checked_mul(count)?)?;
-                self.shapes = all.len() - shapes.0.len();
-                let words = Box::new(self.plain(distinct as usize)?);
-                Some(Shape::Words { count: distinct, planes, indexes, words })
-            }
-            COMMON => {
-                let common = u32::try_from(shapes.varint()?).ok().filter(|common| *common as usize <= COMMON_MAX)?;
-                let rest = u32::try_from(shapes.varint()?).ok().filter(|rest| *rest as usize <= count)?;
-                let indexes = take(&mut self.indexes, count)?;
-                self.shapes = all.len() - shapes.0.len();
-                let both = [(common, self.plain(common as usize)?), (rest, self.plain(rest as usize)?)];
-                Some(Shape::Common { indexes, both: Box::new(both) })
-            }
-            _ => self.plain(count),
-        }
-    }
-
-    /// The next shape, which is one of values stored one by one.
-    fn plain(&mut self, count: usize) -> Option<Shape> {
-        let all = self.all;
-        let mut shapes = Reader(&all[self.shapes..]);
-        let shape = match shapes.byte()? {
-            SAME => {
-                let len = usize::try_from(shapes.varint()?).ok()?;
-                let from = all.len() - shapes.0.len();
-                shapes.take(len)?;
-                Shape::Same { from: u32::try_from(from).ok()?, to: u32::try_from(from + len).ok()? }
-            }
-            kind @ (NUMBERS | STEPS) => {
-                let digits = shapes.byte().filter(|digits| usize::from(*digits) <= DIGITS_MAX)?;
-                let (least, planes) = (shapes.varint()?, Layout::new(shapes.byte()?, shapes.byte()?)?);
-                // Steps are added up in memory: without a plane all values would be the same.
-                if kind == STEPS && planes.bytes == 0 {
-                    return None;
-                }
-                let (packed, random) = planes.counts();
-                let numbers = take(&mut self.numbers, packed.checked_mul(count)?)?;
-                let noise = take(&mut self.noise, random.checked_mul(count)?)?;
-                Shape::Numbers { steps: kind == STEPS, digits, least, planes, numbers, noise }
-            }
-            HEX => {
-                let digits = shapes.byte().filter(|digits| *digits > 0)?;
-                let hex = take(&mut self.hex, usize::from(digits).div_ceil(2).checked_mul(count)?)?;
-                Shape::Hex { digits, hex }
-            }
-            shape => {
-                let (_, kind) = TEXT_KINDS.iter().find(|(of, _)| *of == shape)?;
-                Shape::Texts { first: take(&mut self.texts, count)?, kind: *kind }
-            }
-        };
-        self.shapes = all.len() - shapes.0.len();
-        Some(shape)
-    }
-
-    /// Whether the shapes are all read; what the other columns hold beyond is never looked at.
-    pub(in super::super) fn is_at_end(&self) -> bool {
-        self.shapes == self.all.len()
-    }
-}
+use super::super::column::unzigzag;
+use super::super::masks::{WINDOW, all_within, ones};
+use super::super::planes::Numbers;
+use super::value::{Value, write_number};
+use super::{Hit, Shape, SingleTexts, Store, Stored, malformed};
+use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// The values of one variable, ready to be read by their position.
 #[derive(Debug)]
@@ -130,21 +31,39 @@ pub(in super::super) enum Values<'a> {
 /// The number of each value's word.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Index<'a> {
-    low: &'a [u8],
+    pub(super) low: &'a [u8],
     high: Option<&'a [u8]>,
 }
 
 /// Values of which some are common.
 #[derive(Debug)]
 pub(in super::super) struct Common<'a> {
-    pub(super) words: Values<'a>,
-    pub(super) rest: Values<'a>,
-    /// How many values are common, and how many are of the rest.
-    pub(super) counts: (usize, usize),
+    words: Values<'a>,
+    rest: Values<'a>,
+    /// How many values are common.
+    count: usize,
     /// Per value its number among the common ones; past them: it is one of the rest.
-    pub(super) indexes: &'a [u8],
-    /// Per value how many of the rest come before it.
-    pub(super) before: Vec<u32>,
+    indexes: &'a [u8],
+    rare: Rare,
+}
+
+/// Which values are not common. Per 64 values: their mask, and how many such values come before them.
+#[derive(Debug)]
+pub(super) struct Rare(Vec<(u64, usize)>);
+
+impl Rare {
+    /// How many of them come before a position.
+    fn before(&self, at: usize) -> usize {
+        let (mask, before) = self.0[at / WINDOW];
+        before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize
+    }
+
+    /// The position of the one that so many come before.
+    pub(super) fn position(&self, rank: usize) -> usize {
+        let window = self.0.partition_point(|(_, before)| *before <= rank) - 1;
+        let (mask, before) = self.0[window];
+        window * WINDOW + ones(mask).nth(rank - before).expect("they were counted")
+    }
 }
 
 impl Index<'_> {
@@ -160,8 +79,11 @@ impl Index<'_> {
 
     fn is_below(&self, words: usize) -> bool {
         match self.high {
-            None => self.low.iter().max().is_none_or(|most| usize::from(*most) < words),
-            Some(_) => (0..self.low.len()).all(|at| self.get(at) < words),
+            None => usize::from(self.low.iter().copied().fold(0, u8::max)) < words,
+            Some(high) => {
+                let all = self.low.iter().zip(high).map(|(low, high)| u16::from_le_bytes([*low, *high]));
+                usize::from(all.fold(0, u16::max)) < words
+            }
         }
     }
 }
@@ -181,22 +103,16 @@ impl Shape {
         if index.is_below(*distinct as usize) { Ok(index) } else { Err(malformed()) }
     }
 
-    /// The same of values of which some are common: past these it is one of the rest, and of those how many come before it.
-    pub(super) fn index_of_common<'a>(
-        &self,
-        stored: &'a Stored,
-        count: usize,
-    ) -> Result<(&'a [u8], Vec<u32>), BlockError> {
+    /// The same of values of which some are common, and which are not.
+    pub(super) fn index_of_common<'a>(&self, stored: &'a Stored, count: usize) -> Result<(&'a [u8], Rare), BlockError> {
         let Self::Common { indexes, both } = self else { return Err(malformed()) };
         let indexes = stored.part(Store::Indexes, *indexes, count)?;
-        let (common, rest, mut others) = (both[0].0, both[1].0, 0);
-        let before = |index: &u8| {
-            let is_other = u32::from(u32::from(*index) >= common);
-            others += is_other;
-            others - is_other
-        };
-        let before = indexes.iter().map(before).collect();
-        if others == rest { Ok((indexes, before)) } else { Err(malformed()) }
+        let (mut rare, mut others) = (Vec::with_capacity(count / WINDOW + 1), 0);
+        for mask in all_within(indexes, both[0].0 as u8, u8::MAX) {
+            rare.push((mask, others));
+            others += mask.count_ones() as usize;
+        }
+        if others == both[1].0 as usize { Ok((indexes, Rare(rare))) } else { Err(malformed()) }
     }
 
     /// The distinct values, and how many they are, where each of the `count` values is said to be one of these. Which one it is, is
@@ -250,8 +166,8 @@ impl Shape {
                 let counts = (common.0 as usize, rest.0 as usize);
                 let words = common.1.open_with(stored, counts.0, known)?;
                 let rest = rest.1.open_with(stored, counts.1, known)?;
-                let (indexes, before) = self.index_of_common(stored, count)?;
-                Values::Common(Box::new(Common { words, rest, counts, indexes, before }))
+                let (indexes, rare) = self.index_of_common(stored, count)?;
+                Values::Common(Box::new(Common { words, rest, count: counts.0, indexes, rare }))
             }
         })
     }
@@ -307,6 +223,53 @@ impl Values<'_> {
         Ok(())
     }
 
+    /// Appends all values. The texts of long ones go to `pool`.
+    pub(in super::super) fn unpack(&self, pool: &mut Vec<u8>, out: &mut Vec<Value>) -> Result<(), BlockError> {
+        match self {
+            Self::Same(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
+            Self::Numbers(digits, least, numbers) => numbers.each(
+                0..numbers.len(),
+                #[inline(always)]
+                |number| {
+                    out.push(Value::of_number(least.wrapping_add(number), *digits, pool));
+                },
+            ),
+            Self::Steps(digits, numbers) => {
+                out.extend(numbers.iter().map(|number| Value::of_number(*number, *digits, pool)))
+            }
+            Self::Hex(digits, bytes) => self.unpack_written(bytes.len() / digits.div_ceil(2), pool, out)?,
+            Self::Texts(_, count, _) => self.unpack_written(*count, pool, out)?,
+            Self::Known(_) => unreachable!("such values are only searched"),
+            Self::Words(words, count, index) => {
+                let mut distinct = Vec::with_capacity(*count);
+                words.unpack(pool, &mut distinct)?;
+                out.extend((0..index.low.len()).map(|at| distinct[index.get(at)]));
+            }
+            Self::Common(common) => {
+                let (mut both, mut next) = (Vec::with_capacity(common.indexes.len()), common.count);
+                common.words.unpack(pool, &mut both)?;
+                common.rest.unpack(pool, &mut both)?;
+                out.extend(common.indexes.iter().map(|index| {
+                    let is_rare = usize::from(*index) >= common.count;
+                    let value = both[std::hint::select_unpredictable(is_rare, next, usize::from(*index))];
+                    next += usize::from(is_rare);
+                    value
+                }));
+            }
+        }
+        if pool.len() <= BLOCK_INFLATED_BYTES_MAX { Ok(()) } else { Err(malformed()) }
+    }
+
+    fn unpack_written(&self, count: usize, pool: &mut Vec<u8>, out: &mut Vec<Value>) -> Result<(), BlockError> {
+        (0..count).try_for_each(|at| self.value(at, pool).map(|value| out.push(value)))
+    }
+
+    fn value(&self, at: usize, pool: &mut Vec<u8>) -> Result<Value, BlockError> {
+        let from = pool.len();
+        self.write(at, pool)?;
+        if pool.len() <= BLOCK_INFLATED_BYTES_MAX { Ok(Value::appended(pool, from)) } else { Err(malformed()) }
+    }
+
     /// The number of the text that a value is; `None` where it is stored as something else.
     #[inline]
     pub(in super::super) fn text(&self, at: usize) -> Option<usize> {
@@ -327,34 +290,17 @@ impl<'a> Common<'a> {
     #[inline]
     fn get(&self, at: usize) -> (&Values<'a>, usize) {
         let index = usize::from(self.indexes[at]);
-        if index < self.counts.0 { (&self.words, index) } else { (&self.rest, self.before[at] as usize) }
+        if index < self.count { (&self.words, index) } else { (&self.rest, self.rare.before(at)) }
     }
 }
 
 fn write_hex(digits: usize, bytes: &[u8], at: usize, out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let each = digits.div_ceil(2);
-    let pairs = bytes[at * each..(at + 1) * each].iter();
-    out.extend(pairs.flat_map(|pair| [pair >> 4, pair & 15].map(|half| DIGITS[usize::from(half)])));
-    if digits % 2 == 1 {
-        out.pop();
+    let from = out.len();
+    out.resize(from + 2 * each, 0);
+    for (two, pair) in out[from..].as_chunks_mut().0.iter_mut().zip(&bytes[at * each..(at + 1) * each]) {
+        *two = [DIGITS[usize::from(pair >> 4)], DIGITS[usize::from(pair & 15)]];
     }
-}
-
-/// Appends a number with at least so many digits.
-pub(super) fn write_number(mut number: u64, digits: usize, out: &mut Vec<u8>) {
-    if number < 10 && digits < 2 {
-        return out.push(b'0' + number as u8);
-    }
-    let mut buffer = [b'0'; NUMBER_BYTES_MAX];
-    let mut at = buffer.len();
-    loop {
-        at -= 1;
-        buffer[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&buffer[at.min(buffer.len() - digits)..]);
+    out.truncate(from + digits);
 }

@@ -1,7 +1,6 @@
 use proptest::prelude::*;
 
 use super::super::frame::{Column, Container, Deflate, Head};
-use super::read::Cursor;
 use super::*;
 
 static COLUMNS: Columns = Columns {
@@ -27,21 +26,30 @@ fn stored(block: Vec<u8>) -> Stored {
     Stored::new(&Container::open(block.into(), 1).unwrap(), &COLUMNS)
 }
 
+fn put(stores: &mut Stores, column: &[String]) {
+    let mut interner = Interner::default();
+    let values: Vec<Value> = column.iter().map(|text| interner.value(text.as_bytes(), text.len())).collect();
+    stores.put(&values, interner.pool());
+}
+
 fn back(columns: &[Vec<String>]) -> (Vec<u8>, Vec<Vec<String>>) {
     let mut stores = Stores::new(&COLUMNS);
     let mut kinds = Vec::new();
     for column in columns {
         kinds.push(stores.write()[0].1.len());
-        stores.put(&column.iter().map(String::as_bytes).collect::<Vec<_>>());
+        put(&mut stores, column);
     }
     let kinds = kinds.into_iter().map(|at| stores.write()[0].1[at]).collect();
     let stored = stored(block(&stores.write()));
     let mut cursor = Cursor::new(&stored).unwrap();
     let read = columns.iter().map(|column| {
         let values = cursor.shape(column.len()).unwrap().open(&stored, column.len()).unwrap();
-        let text = |at| {
+        let (mut pool, mut unpacked) = (Vec::new(), Vec::new());
+        values.unpack(&mut pool, &mut unpacked).unwrap();
+        let text = |at: usize| {
             let mut out = Vec::new();
             values.write(at, &mut out).unwrap();
+            assert_eq!(unpacked[at].text(&pool), out);
             String::from_utf8(out).unwrap()
         };
         (0..column.len()).map(text).collect()
@@ -90,7 +98,7 @@ fn of_many_values_those_of_one_variable_are_read_without_the_others() {
     let (mut stores, mut columns) = (Stores::new(&COLUMNS), Vec::new());
     for variable in 0..5 {
         let column: Vec<String> = (0..VALUES).map(|at| (variable + at * at % 60_013).to_string()).collect();
-        stores.put(&column.iter().map(String::as_bytes).collect::<Vec<_>>());
+        put(&mut stores, &column);
         columns.push(column);
     }
     let mut block = block(&stores.write());
@@ -140,6 +148,7 @@ proptest! {
         let mut cursor = Cursor::new(&stored).unwrap();
         while let Ok(shape) = cursor.shape(count) {
             if let Ok(values) = shape.open(&stored, count) {
+                let _ = values.unpack(&mut Vec::new(), &mut Vec::new());
                 let _ = (0..count).try_for_each(|at| values.write(at, &mut Vec::new()));
             }
         }

@@ -3,9 +3,9 @@
 use super::super::column::{SHORT, put, zigzag};
 use super::super::frame::Column;
 use super::super::planes::Planes;
-use super::super::text::{Kind, TextEncoder};
+use super::super::text::{Kind, Line, TextEncoder};
 use super::choose::{Distinct, Plain, Repeated, plain};
-use super::{COMMON, Columns, HEX, NUMBERS, SAME, STEPS, TEXT_KINDS, TextsIn, WORDS, kind_of};
+use super::{COMMON, COMMON_MAX, Columns, HEX, NUMBERS, SAME, STEPS, TEXT_KINDS, TextsIn, Value, WORDS, kind_of};
 
 /// The columns that values are written to.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl Stores {
 
     /// Writes the values of one variable, of which there is at least one. Where they become distinct words: the number of each
     /// value's word, and how many words there are.
-    pub(in super::super) fn put(&mut self, values: &[&[u8]]) -> Option<(&[u32], usize)> {
+    pub(in super::super) fn put(&mut self, values: &[Value], pool: &[u8]) -> Option<(&[u32], usize)> {
         let ends = [&self.numbers.packed, &self.numbers.noise, &self.indexes, &self.hex].map(Vec::len);
         for (cuts, end) in self.cuts.iter_mut().zip(ends) {
             if end - cuts.last().copied().unwrap_or(0) > SHORT {
@@ -83,18 +83,18 @@ impl Stores {
             }
         }
         if values.iter().all(|value| *value == values[0]) {
-            self.put_same(values[0]);
+            self.put_same(values[0].text(pool));
             return None;
         }
-        let (plain, each) = plain(values);
-        self.distinct.count(values, &plain);
+        let (plain, each) = plain(values, pool);
+        self.distinct.count(values);
         match self.distinct.choose(each) {
-            Repeated::No => self.put_plain(values, plain),
-            Repeated::Words => {
-                self.put_words(values);
-                return Some((&self.distinct.of, self.distinct.firsts.len()));
+            Repeated::No => self.put_plain(values, pool, plain),
+            Repeated::Words(order) => {
+                self.put_words(pool, &order);
+                return Some((&self.distinct.of, order.len()));
             }
-            Repeated::Common(common) => self.put_common(values, &common),
+            Repeated::Common(common) => self.put_common(values, pool, &common),
         }
         None
     }
@@ -106,14 +106,14 @@ impl Stores {
     }
 
     /// Writes values one by one, of which there is at least one.
-    fn put_each(&mut self, values: &[&[u8]]) {
+    fn put_each(&mut self, values: &[Value], pool: &[u8]) {
         if values.iter().all(|value| *value == values[0]) {
-            return self.put_same(values[0]);
+            return self.put_same(values[0].text(pool));
         }
-        self.put_plain(values, plain(values).0);
+        self.put_plain(values, pool, plain(values, pool).0);
     }
 
-    fn put_plain(&mut self, values: &[&[u8]], plain: Plain) {
+    fn put_plain(&mut self, values: &[Value], pool: &[u8], plain: Plain) {
         match plain {
             Plain::Numbers(digits, mut numbers) => {
                 let least = numbers.iter().copied().min().expect("there is a value");
@@ -131,20 +131,23 @@ impl Stores {
             }
             Plain::Hex(digits) => {
                 self.shapes.extend([HEX, digits]);
-                let pack = |pair: &[u8]| nibble(pair[0]) << 4 | pair.get(1).map_or(0, |low| nibble(*low));
-                values.iter().for_each(|value| self.hex.extend(value.chunks(2).map(pack)));
+                for value in values {
+                    let (pairs, odd) = value.text(pool).as_chunks();
+                    self.hex.extend(pairs.iter().map(|[high, low]| nibble(*high) << 4 | nibble(*low)));
+                    self.hex.extend(odd.first().map(|high| nibble(*high) << 4));
+                }
             }
             Plain::Texts => {
-                let kind = values.iter().map(|value| kind_of(value)).max().unwrap_or(Kind::Plain);
+                let kind = values.iter().map(|value| kind_of(value.text(pool))).max().unwrap_or(Kind::Plain);
                 let shape = TEXT_KINDS.iter().find(|(_, of)| *of == kind);
                 self.shapes.push(shape.expect("what a quoted text can be").0);
-                for value in values {
+                for value in values.iter().map(|value| value.text(pool)) {
                     match &mut self.texts {
                         Texts::Whole(lengths, texts) => {
                             put(lengths, value.len() as u64);
                             texts.extend_from_slice(value);
                         }
-                        Texts::Lines(lines) => lines.push(value),
+                        Texts::Lines(lines) => lines.push(Line::Whole(value)),
                     }
                 }
             }
@@ -158,37 +161,43 @@ impl Stores {
         self.shapes.extend([layout.bytes, layout.noise]);
     }
 
-    fn put_words(&mut self, values: &[&[u8]]) {
-        let distinct = &self.distinct;
-        let words: Vec<&[u8]> = distinct.firsts.iter().map(|first| values[*first as usize]).collect();
+    /// Gives each value the place of its word in `order` for a number, or 255 where it has none. Answers these words.
+    fn renumber(&mut self, order: &[u32]) -> Vec<Value> {
+        let Distinct { values, of, .. } = &mut self.distinct;
+        let mut places = vec![COMMON_MAX as u32; values.len()];
+        (0..).zip(order).for_each(|(place, number)| places[*number as usize] = place);
+        of.iter_mut().for_each(|number| *number = places[*number as usize]);
+        order.iter().map(|number| values[*number as usize].0).collect()
+    }
+
+    fn put_words(&mut self, pool: &[u8], order: &[u32]) {
+        let words = self.renumber(order);
         let planes = if words.len() > 256 { 2 } else { 1 };
         self.shapes.push(WORDS);
         put(&mut self.shapes, words.len() as u64);
         self.shapes.push(planes);
         for plane in 0..planes {
-            self.indexes.extend(distinct.of.iter().map(|number| (number >> (8 * plane)).to_le_bytes()[0]));
+            self.indexes.extend(self.distinct.of.iter().map(|number| (number >> (8 * plane)) as u8));
         }
-        self.put_each(&words);
+        self.put_each(&words, pool);
     }
 
-    fn put_common(&mut self, values: &[&[u8]], common: &[u32]) {
-        let distinct = &self.distinct;
-        let others = common.len() as u8;
-        let mut index = vec![others; distinct.firsts.len()];
-        (0_u8..).zip(common).for_each(|(at, number)| index[*number as usize] = at);
-        let words: Vec<&[u8]> =
-            common.iter().map(|number| values[distinct.firsts[*number as usize] as usize]).collect();
-        self.indexes.extend(distinct.of.iter().map(|number| index[*number as usize]));
-        let is_other = |(number, _): &(&u32, &&[u8])| index[**number as usize] == others;
-        let rest: Vec<&[u8]> = distinct.of.iter().zip(values).filter(is_other).map(|(_, value)| *value).collect();
+    fn put_common(&mut self, values: &[Value], pool: &[u8], common: &[u32]) {
+        let words = self.renumber(common);
+        self.indexes.extend(self.distinct.of.iter().map(|number| *number as u8));
+        let (mut rest, mut others) = (values.to_vec(), 0);
+        for (number, value) in self.distinct.of.iter().zip(values) {
+            rest[others] = *value;
+            others += usize::from(*number == COMMON_MAX as u32);
+        }
         self.shapes.push(COMMON);
         put(&mut self.shapes, words.len() as u64);
-        put(&mut self.shapes, rest.len() as u64);
-        self.put_each(&words);
-        self.put_each(&rest);
+        put(&mut self.shapes, others as u64);
+        self.put_each(&words, pool);
+        self.put_each(&rest[..others], pool);
     }
 }
 
 fn nibble(digit: u8) -> u8 {
-    if digit <= b'9' { digit - b'0' } else { digit - b'a' + 10 }
+    (digit & 15) + 9 * (digit >> 6)
 }

@@ -2,7 +2,7 @@
 //! the template is then an object of the same shape, whatever varies in it, and what is asked for stands in a few places.
 //!
 //! Within a string a variable changes nothing but its value where it needs no escape, or brings right ones. Outside of strings
-//! it must be a whole number, or the digits behind the point of one. A key that varies, or an escape before a variable, proves
+//! it must be a whole number, or the digits behind the point of one. A key that varies, or an escape that reaches into a variable, proves
 //! nothing.
 
 use std::borrow::Cow;
@@ -70,11 +70,9 @@ fn has_one_shape(line: &[u8], varying: &[Varying]) -> bool {
                 in_string = false;
             }
             b'"' => (in_string, escaped, varies) = (true, false, false),
-            // From an escape on to the end of its string nothing is proven.
-            b'\\' => {
-                escaped = true;
-                at += usize::from(matches!(line.get(at + 1), Some(b'"' | b'\\')));
-            }
+            b'\\' if matches!(line.get(at + 1), Some(b'"' | b'\\' | b'/')) => at += 1,
+            // The letter of an escape is part of a word, which may vary. To the end of its string nothing is proven.
+            b'\\' => escaped = true,
             _ => {}
         }
         at += 1;
@@ -140,6 +138,7 @@ mod tests {
             (r#"{"a":"<pGET /x>","took":<n1>.<d05>}"#, vec!["took"], vec!["1", "05"]),
             (r#"{"a":{"id":"x-<w1f>"},"b":[<n1>]}"#, vec!["a_id"], vec!["1f"]),
             (r#"{"a":"<pGET /x>","b":true}"#, vec!["b", "c"], vec![]),
+            (r#"{"tag":"\"<w1f>\"","status": <n200>}"#, vec!["status"], vec!["200"]),
             (r#"{"status":<n200>}"#, vec!["status_extracted"], vec!["200"]),
         ] {
             assert_eq!(told(line, &names), Some(telling.into_iter().map(str::to_owned).collect()), "{line}");

@@ -1,0 +1,141 @@
+//! The lines of one template with all their values read, column by column. That is faster than to read them line by line.
+
+use super::super::BlockError;
+use super::super::kinds::Kinds;
+use super::super::values::{SLACK, Value, overwrite};
+use super::cut::{Cutter, QUOTED};
+use super::read::{Template, Text};
+use crate::limits::BLOCK_INFLATED_BYTES_MAX;
+
+/// The lines of a template. Their long values lie in a pool that the caller keeps.
+#[derive(Debug)]
+pub(super) struct Unpacked {
+    /// The template, and [`SLACK`] bytes more.
+    padded: Vec<u8>,
+    /// Where each variable stands in the template.
+    places: Vec<usize>,
+    /// Bytes of each line.
+    lengths: Vec<usize>,
+    /// Line after line.
+    values: Vec<Value>,
+}
+
+impl Unpacked {
+    pub(super) fn new(text: &Text, template: &Template, pool: &mut Vec<u8>) -> Result<Self, BlockError> {
+        let (bytes, rows, variables) = (text.template(template), template.rows as usize, template.variables as usize);
+        let (mut values, mut column) = (vec![Value::default(); rows * variables], Vec::with_capacity(rows));
+        let mut lengths = vec![bytes.len() - variables; rows];
+        for variable in 0..variables {
+            column.clear();
+            text.open_values(template.first + variable as u32)?.unpack(pool, &mut column)?;
+            for ((line, length), value) in values.chunks_exact_mut(variables).zip(&mut lengths).zip(&column) {
+                line[variable] = *value;
+                *length += value.len();
+            }
+        }
+        // A few bytes can stand for many long values.
+        if lengths.iter().sum::<usize>() > BLOCK_INFLATED_BYTES_MAX {
+            return Err(BlockError::Malformed { part: "lines" });
+        }
+        let mut places = Vec::with_capacity(variables);
+        places.extend((0..bytes.len()).filter(|at| bytes[*at] <= QUOTED));
+        Ok(Self { padded: [bytes, &[0; SLACK]].concat(), places, lengths, values })
+    }
+
+    fn template(&self) -> &[u8] {
+        &self.padded[..self.padded.len() - SLACK]
+    }
+
+    /// The values of the line of this rank.
+    fn values(&self, rank: usize) -> &[Value] {
+        &self.values[rank * self.places.len()..][..self.places.len()]
+    }
+
+    /// Appends the line of this rank.
+    #[inline(never)]
+    pub(super) fn write(&self, rank: usize, pool: &[u8], out: &mut Vec<u8>) {
+        let (start, end) = (out.len(), out.len() + self.lengths[rank]);
+        out.resize(end + SLACK, 0);
+        let (mut free, mut from) = (&mut out[start..], 0);
+        for (place, value) in self.places.iter().zip(self.values(rank)) {
+            free = value.overwrite(pool, overwrite(&self.padded[from..], place - from, free));
+            from = place + 1;
+        }
+        overwrite(&self.padded[from..], self.template().len() - from, free);
+        out.truncate(end);
+    }
+}
+
+/// A line on its way into a sealed block.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) enum Line<'a> {
+    Whole(&'a [u8]),
+    /// One that another block has cut already.
+    Cut {
+        len: usize,
+        template: &'a [u8],
+        values: &'a [Value],
+        pool: &'a [u8],
+    },
+}
+
+impl Line<'_> {
+    pub(in super::super) fn len(&self) -> usize {
+        match self {
+            Self::Whole(line) => line.len(),
+            Self::Cut { len, .. } => *len,
+        }
+    }
+}
+
+/// All lines of a block, most of them not rebuilt.
+#[derive(Debug)]
+pub(in super::super) struct CutLines {
+    kinds: Kinds,
+    /// Per kind its lines.
+    lines: Vec<OfKind>,
+    pool: Vec<u8>,
+}
+
+#[derive(Debug)]
+enum OfKind {
+    Whole(Vec<Vec<u8>>),
+    Cut(Unpacked),
+}
+
+impl CutLines {
+    pub(in super::super) fn new(text: &Text) -> Result<Self, BlockError> {
+        let (kinds, mut pool, mut cutter, mut bytes) = (text.kinds()?.clone(), Vec::new(), Cutter::default(), 0);
+        let raw = (0..text.raw_rows).map(|rank| text.raw_line(rank).map(Vec::from));
+        let mut lines = vec![OfKind::Whole(raw.collect::<Result<_, _>>()?)];
+        for template in &text.templates {
+            let unpacked = Unpacked::new(text, template, &mut pool)?;
+            bytes += unpacked.lengths.iter().sum::<usize>();
+            if bytes > BLOCK_INFLATED_BYTES_MAX {
+                return Err(BlockError::Malformed { part: "lines" });
+            }
+            let whole = (0..template.rows as usize).map(|rank| {
+                let mut line = Vec::new();
+                unpacked.write(rank, &pool, &mut line);
+                line
+            });
+            // Lines that an earlier build cut otherwise are cut again.
+            let is_current =
+                whole.clone().take(1).all(|line| cutter.cut(&line, |_, _| {}) == Some(unpacked.template()));
+            lines.push(if is_current { OfKind::Cut(unpacked) } else { OfKind::Whole(whole.collect()) });
+        }
+        Ok(Self { kinds, lines, pool })
+    }
+
+    #[inline]
+    pub(in super::super) fn get(&self, row: usize) -> Line<'_> {
+        let rank = self.kinds.rank(row);
+        match &self.lines[self.kinds.of(row)] {
+            OfKind::Whole(lines) => Line::Whole(&lines[rank]),
+            OfKind::Cut(of) => {
+                let values = of.values(if mutant!(MergeRepeatsValues) { 0 } else { rank });
+                Line::Cut { len: of.lengths[rank], template: of.template(), values, pool: &self.pool }
+            }
+        }
+    }
+}

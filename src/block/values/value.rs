@@ -1,0 +1,265 @@
+//! One value in memory, as eight bytes. Most values are short, so they are copied, compared and parsed as one machine word.
+//! Nothing here is stored.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::super::numbering::Numbering;
+use super::DIGITS_MAX;
+
+/// Bytes of a value that holds its text itself.
+const SHORT_MAX: usize = 7;
+/// Bytes that are copied at once.
+pub(in super::super) const SLACK: usize = 32;
+/// Marks a value whose text lies in a pool.
+const LONG: u64 = 1 << 63;
+const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
+const EIGHT_DIGITS: u64 = 100_000_000;
+
+/// A short value is its text, zeros, and its length in the last byte. A long one is a u32 position and a u31 length in a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in super::super) struct Value([u8; 8]);
+
+impl Value {
+    /// The first `len` bytes of `text`, if they are few enough. It is faster where more bytes follow.
+    #[inline]
+    fn short(text: &[u8], len: usize) -> Option<Self> {
+        (len <= SHORT_MAX).then(|| {
+            let bits = text.first_chunk().map_or_else(|| word_of(text), |bytes| u64::from_le_bytes(*bytes));
+            Self((bits & ((1 << (8 * len)) - 1) | (len as u64) << 56).to_le_bytes())
+        })
+    }
+
+    /// Takes what was appended to a pool from a position on.
+    #[inline]
+    pub(super) fn appended(pool: &mut Vec<u8>, from: usize) -> Self {
+        let len = pool.len() - from;
+        let short = Self::short(&pool[from..], len).inspect(|_| pool.truncate(from));
+        short.unwrap_or(Self((LONG | (len as u64) << 32 | from as u64).to_le_bytes()))
+    }
+
+    /// A number with at least so many digits.
+    #[inline(always)]
+    pub(super) fn of_number(number: u64, digits: usize, pool: &mut Vec<u8>) -> Self {
+        Self::short_number(number, digits).unwrap_or_else(|| Self::long_number(number, digits, pool))
+    }
+
+    #[inline(never)]
+    fn long_number(number: u64, digits: usize, pool: &mut Vec<u8>) -> Self {
+        let from = pool.len();
+        write_number(number, digits, pool);
+        Self::appended(pool, from)
+    }
+
+    #[inline(always)]
+    fn short_number(number: u64, digits: usize) -> Option<Self> {
+        (number < EIGHT_DIGITS / 10 && digits <= SHORT_MAX).then(|| {
+            let eight = eight_digits(number);
+            let len = (8 - eight.trailing_zeros() as usize / 8).max(digits).max(1);
+            Self(((eight | ZEROS) >> (64 - 8 * len) | (len as u64) << 56).to_le_bytes())
+        })
+    }
+
+    #[inline]
+    pub(super) fn bits(self) -> u64 {
+        u64::from_le_bytes(self.0)
+    }
+
+    #[inline]
+    fn is_long(self) -> bool {
+        self.bits() & LONG != 0
+    }
+
+    /// Bytes of its text.
+    #[inline]
+    pub(in super::super) fn len(self) -> usize {
+        (if self.is_long() { (self.bits() ^ LONG) >> 32 } else { self.bits() >> 56 }) as usize
+    }
+
+    /// Its text.
+    #[inline]
+    pub(super) fn text<'a>(&'a self, pool: &'a [u8]) -> &'a [u8] {
+        if self.is_long() { &pool[self.bits() as u32 as usize..][..self.len()] } else { &self.0[..self.len()] }
+    }
+
+    /// Appends its text.
+    #[inline(always)]
+    pub(in super::super) fn write(self, pool: &[u8], out: &mut Vec<u8>) {
+        if self.is_long() {
+            out.extend_from_slice(self.text(pool));
+        } else {
+            let end = out.len() + self.len();
+            out.extend_from_slice(&self.0);
+            out.truncate(end);
+        }
+    }
+
+    /// Writes its text as [`overwrite`] does.
+    #[inline(always)]
+    pub(in super::super) fn overwrite<'o>(self, pool: &[u8], out: &'o mut [u8]) -> &'o mut [u8] {
+        if self.is_long() {
+            return overwrite(&pool[self.bits() as u32 as usize..], self.len(), out);
+        }
+        out[..8].copy_from_slice(&self.0);
+        &mut out[self.len() & SHORT_MAX..]
+    }
+
+    /// The number that its digits are, and whether a zero pads it.
+    #[inline]
+    pub(super) fn number(self, pool: &[u8]) -> Option<(u64, bool)> {
+        let len = self.len();
+        if !self.is_long() {
+            return Some((parse(self.bits(), len)?, (self.0[0] == b'0') & (len > 1)));
+        }
+        let text = Some(self.text(pool)).filter(|_| len <= DIGITS_MAX)?;
+        let (front, eights) = text.as_rchunks::<8>();
+        let mut number = if front.is_empty() { 0 } else { parse(word_of(front), front.len())? };
+        for eight in eights {
+            number = number * EIGHT_DIGITS + parse(u64::from_le_bytes(*eight), 8)?;
+        }
+        Some((number, text[0] == b'0'))
+    }
+}
+
+/// At most eight bytes, little-endian.
+#[inline]
+fn word_of(text: &[u8]) -> u64 {
+    let half = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
+    match text.first_chunk().zip(text.last_chunk()) {
+        Some((first, last)) => half(first) | half(last) << (8 * (text.len() - 4)),
+        None => text.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)),
+    }
+}
+
+/// Writes the first `len` bytes of `text` to the front of `out`, and answers what is behind them. It may spoil [`SLACK`] bytes of
+/// that: a copy of a fixed size needs no call and no branch on the length.
+#[inline(always)]
+pub(in super::super) fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]) -> &'o mut [u8] {
+    match (text.first_chunk::<SLACK>(), out.first_chunk_mut()) {
+        (Some(more), Some(front)) if len <= SLACK => *front = *more,
+        _ => copy(&text[..len], out),
+    }
+    &mut out[len..]
+}
+
+/// Kept apart, or the compiler makes one call of both copies.
+#[inline(never)]
+fn copy(text: &[u8], out: &mut [u8]) {
+    out[..text.len()].copy_from_slice(text);
+}
+
+/// The number in the lowest `len` bytes of a word. Neighbouring digits are joined three times.
+#[inline]
+fn parse(text: u64, len: usize) -> Option<u64> {
+    let digits = (text ^ ZEROS).checked_shl(64 - 8 * len as u32)?;
+    // A byte above 9 has a bit in its high half, at the latest after 6 is added.
+    if (digits | digits.wrapping_add(0x0606_0606_0606_0606)) & 0xf0f0_f0f0_f0f0_f0f0 != 0 {
+        return None;
+    }
+    let twos = (digits * 10 + (digits >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let fours = (twos * 100 + (twos >> 16)) & 0x0000_ffff_0000_ffff;
+    Some((fours & 0xffff) * 10_000 + (fours >> 32))
+}
+
+/// The digits of a number below 10^8, a byte each, the first lowest. Each step divides all parts at once, by multiplying.
+#[inline]
+fn eight_digits(number: u64) -> u64 {
+    let fours = (number / 10_000) | (number % 10_000) << 32;
+    let hundreds = ((fours * 10_486) >> 20) & 0x0000_007f_0000_007f;
+    let twos = hundreds | (fours - hundreds * 100) << 16;
+    let tens = ((twos * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | (twos - tens * 10) << 8
+}
+
+/// Appends a number with at least so many digits.
+pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
+    if let Some(short) = Value::short_number(number, digits) {
+        return short.write(&[], out);
+    }
+    if number >= EIGHT_DIGITS || digits > 8 {
+        write_number(number / EIGHT_DIGITS, digits.saturating_sub(8), out);
+    }
+    out.extend_from_slice(&(eight_digits(number % EIGHT_DIGITS) | ZEROS).to_le_bytes());
+}
+
+/// Makes values that are equal exactly where their texts are.
+#[derive(Debug, Default)]
+pub(in super::super) struct Interner {
+    pool: Vec<u8>,
+    long: Vec<Value>,
+    known: Numbering,
+}
+
+impl Interner {
+    /// The value of the first `len` bytes of `text`.
+    #[inline]
+    pub(in super::super) fn value(&mut self, text: &[u8], len: usize) -> Value {
+        match Value::short(text, len) {
+            Some(short) => short,
+            None => self.long(&text[..len]),
+        }
+    }
+
+    /// The same of a value of another pool.
+    #[inline]
+    pub(in super::super) fn adopt(&mut self, value: Value, pool: &[u8]) -> Value {
+        if value.is_long() { self.long(value.text(pool)) } else { value }
+    }
+
+    #[inline(never)]
+    fn long(&mut self, text: &[u8]) -> Value {
+        let Self { pool, long, known } = self;
+        let (number, is_new) = known.number(xxh3_64(text), |number| long[number as usize].text(pool) == text);
+        if is_new {
+            let from = pool.len();
+            pool.extend_from_slice(text);
+            long.push(Value::appended(pool, from));
+            pool.push(b' ');
+        }
+        long[number as usize]
+    }
+
+    /// Each distinct text of eight bytes or more, with a blank behind it.
+    pub(in super::super) fn pool(&self) -> &[u8] {
+        &self.pool
+    }
+
+    /// Forgets the values, and expects as many again.
+    pub(in super::super) fn clear(&mut self) {
+        self.known.begin(self.long.len());
+        self.pool.clear();
+        self.long.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn every_group_of_four_digits_is_written_and_parsed_in_both_halves() {
+        for number in (0..10_000).flat_map(|four| [four, four * 10_001]) {
+            let text = eight_digits(number) | ZEROS;
+            assert_eq!(text.to_le_bytes(), format!("{number:08}").as_bytes());
+            assert_eq!(parse(text, 8), Some(number));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn numbers_are_written_as_the_standard_library_does(bits in any::<u64>(), less in 0..64, digits in 0..=DIGITS_MAX) {
+            let (number, mut pool) = (bits >> less, Vec::new());
+            let (value, expected) = (Value::of_number(number, digits, &mut pool), format!("{number:0digits$}"));
+            prop_assert_eq!(value.text(&pool), expected.as_bytes());
+        }
+
+        #[test]
+        fn only_digits_are_a_number(text in "[0-9]{0,12}[/:aé]?[0-9]{0,9}") {
+            let mut interner = Interner::default();
+            let value = interner.value(text.as_bytes(), text.len());
+            let expected = text.parse::<u64>().ok().filter(|_| text.len() <= DIGITS_MAX);
+            prop_assert_eq!(value.number(interner.pool()), expected.map(|number| (number, number.to_string() != text)));
+        }
+    }
+}
