@@ -331,6 +331,6 @@ pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<L
 
 /// Bytes of a body as text; what is not UTF-8 becomes U+FFFD.
 pub(super) fn text(body: &Bytes, range: std::ops::Range<usize>) -> Text {
-    let bytes = body.slice(range);
-    Text::from_utf8(bytes.clone()).unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned().into())
+    Text::from_utf8(body.slice(range.clone()))
+        .unwrap_or_else(|| String::from_utf8_lossy(&body[range]).into_owned().into())
 }

@@ -40,12 +40,17 @@ impl<'a> Fields<'a> {
         Self { body, at: message.start, end: message.end }
     }
 
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, ProtocolError> {
         // Most keys and lengths are one byte.
         if self.at < self.end && self.body[self.at] < 0x80 {
             self.at += 1;
             return Ok(u64::from(self.body[self.at - 1]));
         }
+        self.long_varint()
+    }
+
+    fn long_varint(&mut self) -> Result<u64, ProtocolError> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
             if self.at >= self.end {
@@ -80,11 +85,12 @@ impl<'a> Fields<'a> {
         Ok(Value::Fixed(self.body[range].iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte))))
     }
 
+    #[inline(always)]
     fn field(&mut self) -> Result<(u32, Value), ProtocolError> {
         let start = self.at;
         let key = self.varint()?;
         let number = u32::try_from(key >> 3).ok().filter(|number| (1..1 << 29).contains(number));
-        let number = number.ok_or(malformed(start, "a field number is out of range"))?;
+        let number = number.ok_or_else(|| malformed(start, "a field number is out of range"))?;
         let value = match key & 7 {
             0 => Value::Varint(self.varint()?),
             1 => self.fixed(8)?,
@@ -103,6 +109,7 @@ impl Iterator for Fields<'_> {
     type Item = Result<(u32, Value), ProtocolError>;
 
     /// After an error there is nothing more.
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.end {
             return None;
