@@ -365,6 +365,8 @@ pub const SEAL_RAW_BYTES_MAX: usize = 64 * MIB;
 /// 20 services, against `zstd -3`: segments of 0.5 MiB took 1.10, of 3 MiB 0.86, of 17 MiB 0.77, of 67 MiB 0.73. A restore
 /// holds whole segments in memory.
 pub const MERGED_BYTES: (u64, u64) = (32 * MIB as u64, 128 * MIB as u64);
+/// Only a segment that grows so many times by it is merged to the lesser size.
+pub const MERGE_GROWTH_LEAST: u64 = 4;
 /// Segments that one merge takes: of each a file is open and a block in memory.
 pub const MERGE_SEGMENTS_MAX: usize = 128;
 /// Segments that are merged where they are too many: as often as that one merge makes room for further seals.

@@ -3,7 +3,8 @@
 //! The leader decides, as a pure function of what it is told, and a shard's log makes it what every replica does. Segments
 //! below a size are merged with their neighbours as soon as they reach it together: first to the lesser of two sizes, later
 //! to the greater. So every byte is written three times at most, once by its seal and by two merges, however the heads were
-//! cut. Where nothing can be added any more to what lies between, it is merged as it is.
+//! cut. The large heads of a busy shard skip the first merge, which would gain little. Where nothing can be added any more to what
+//! lies between, it is merged as it is.
 //!
 //! Retention drops whole segments. So only those are neighbours whose newest records lie in the same window of time: a day,
 //! or less where records are kept for a short time; and sizes are less where few bytes are kept. Windows lie fixed; one that
@@ -61,16 +62,18 @@ impl Policy {
             return None;
         }
         let Sizes { first, full, .. } = self.sizes;
-        let due = self.run(segments, full, true).or_else(|| self.run(segments, first, false));
+        let due = self
+            .run(segments, full, full, true)
+            .or_else(|| self.run(segments, first / limits::MERGE_GROWTH_LEAST + 1, first, false));
         let run = due.or_else(|| if many { self.least(segments) } else { None })?;
         Some((run.first()?.from, run.last()?.to))
     }
 
-    /// The oldest neighbours below a size that reach it together, or to which nothing can be added any more.
-    fn run<'s>(&self, segments: &'s [SegmentMeta], size: u64, ends: bool) -> Option<&'s [SegmentMeta]> {
+    /// The oldest neighbours `below` a size that reach `size` together, or to which nothing can be added any more.
+    fn run<'s>(&self, segments: &'s [SegmentMeta], below: u64, size: u64, ends: bool) -> Option<&'s [SegmentMeta]> {
         let window = |segment: &SegmentMeta| segment.max_timestamp.div_euclid(self.window);
         let neighbours =
-            |a: &SegmentMeta, b: &SegmentMeta| a.raw_bytes < size && b.raw_bytes < size && window(a) == window(b);
+            |a: &SegmentMeta, b: &SegmentMeta| a.raw_bytes < below && b.raw_bytes < below && window(a) == window(b);
         let newest = segments.last()?.to;
         segments.chunk_by(neighbours).find_map(|run| {
             let mut bytes = 0;
@@ -134,11 +137,15 @@ mod tests {
     fn neighbours_are_merged_once_they_reach_a_size_together() {
         let policy = policy();
         assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2)], false), None);
-        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (9, 3), (8, 3)], false), Some((0, 3)));
-        assert_eq!(next(&policy, &[(40, 1), (40, 1), (8, 2), (31, 3)], false), Some((2, 3)));
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], false), Some((0, 3)));
+        assert_eq!(
+            next(&policy, &[(40, 1), (40, 1), (16, 2), (16, 3)], false),
+            None,
+            "large heads wait for the greater size"
+        );
         assert_eq!(next(&policy, &[(40, 1), (40, 1), (8, 2), (40, 3)], false), Some((0, 3)), "the greater size first");
         assert_eq!(next(&policy, &[(128, 1), (127, 1)], false), None);
-        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (9, 3), (8, 3)], true), None, "there is more to do");
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], true), None, "there is more to do");
     }
 
     #[test]
@@ -152,7 +159,7 @@ mod tests {
     #[test]
     fn where_records_are_kept_for_a_short_time_windows_are_shorter() {
         let kept = |hours: u64| Policy::new(SIZES, Some(Duration::from_secs(hours * 3_600)), None);
-        let of = [(20, 1), (20, 2), (20, 9)];
+        let of = [(70, 1), (70, 2), (70, 9)];
         assert_eq!(next(&kept(999), &of, false), Some((0, 1)));
         assert_eq!(next(&kept(80), &of, false), Some((0, 1)));
         assert_eq!(next(&kept(8), &of, false), None);
@@ -161,7 +168,7 @@ mod tests {
 
     #[test]
     fn where_few_bytes_are_kept_segments_stay_small() {
-        let of = [(20, 1), (20, 1), (20, 1)];
+        let of = [(50, 1), (50, 1), (50, 1)];
         assert_eq!(next(&Policy::new(SIZES, None, Some(800)), &of, false), Some((0, 1)));
         assert_eq!(next(&Policy::new(SIZES, None, Some(80)), &of, false), None);
     }

@@ -249,7 +249,7 @@ fn a_replica_with_a_damaged_segment_seals_all_the_same_and_keeps_what_is_whole()
     assert_eq!((replica.unmerged, replica.machine.head()), (Some(Offset(1)), Taken::default()));
     assert_eq!(replica.segments(), [name(0, 0), name(1, 1), name(2, 2), name(3, 3)]);
 
-    let sizes = merging::Sizes { first: 8, full: 100, segments: 99 };
+    let sizes = merging::Sizes { first: 4, full: 8, segments: 99 };
     let policy = merging::Policy::new(sizes, None, None);
     let next = |machine: &Machine| machine.merge_next(&policy, false);
     assert_eq!(next(&replica.machine), Some((Offset(0), Offset(1))));
