@@ -7,9 +7,9 @@ use std::ffi::{CStr, c_char};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// What is freed goes back to the system after half a second, not ten. A node at full load then took at most 245 MB, not 447, and no
-/// more processor time.
-const SETTINGS: &CStr = c"dirty_decay_ms:500,muzzy_decay_ms:0";
+/// What is freed goes back to the system after two seconds, not ten. There is one arena for two cores, not eight, so a seal finds the
+/// pages that the one before it freed on another thread. That saves both memory and page faults.
+const SETTINGS: &CStr = c"dirty_decay_ms:2000,muzzy_decay_ms:0,narenas_ratio:0.5";
 
 /// jemalloc reads its settings from here before `main`.
 // SAFETY: jemalloc declares this name weakly as a `const char *`, and only reads it.
