@@ -56,15 +56,14 @@ impl SealWork {
         }
     }
 
-    /// Whether it asks for older segments to be merged.
-    pub fn merges(&self) -> bool {
-        matches!(self, Self::Shard(job) if job.merge().is_some())
+    /// The first and last offset of the head that it cut.
+    pub fn head(&self) -> Option<(Offset, Offset)> {
+        if let Self::Shard(job) = self { job.offsets() } else { None }
     }
 
-    /// The first and last offset of the head that it cut, and of the segments that it has merged.
-    pub fn offsets(&self) -> [Option<(Offset, Offset)>; 2] {
-        let Self::Shard(job) = self else { return [None; 2] };
-        [job.offsets(), job.merge()]
+    /// The same of the older segments that it asks to be merged.
+    pub fn merge(&self) -> Option<(Offset, Offset)> {
+        if let Self::Shard(job) = self { job.merge() } else { None }
     }
 
     /// The lowest offset that retention had left as of it.
@@ -133,9 +132,9 @@ impl Written {
         Self { segment: Some(segment), merged: None }
     }
 
-    /// The segments, in the order of [`SealWork::offsets`].
-    pub fn segments(&self) -> [Option<&Arc<Segment>>; 2] {
-        [self.segment.as_ref(), self.merged.as_ref()]
+    /// What the head became.
+    pub fn head(&self) -> Option<&Arc<Segment>> {
+        self.segment.as_ref()
     }
 
     /// Bytes of the records as users sent them.

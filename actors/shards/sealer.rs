@@ -55,6 +55,14 @@ pub struct Done {
     merged: OnceLock<Arc<Segment>>,
 }
 
+impl Done {
+    /// The segment with this first and last offset, once it is written.
+    pub fn segment(&self, offsets: (Offset, Offset)) -> Option<Arc<Segment>> {
+        let mut written = self.head.get().and_then(Written::head).into_iter().chain(self.merged.get());
+        written.find(|segment| (segment.meta().from, segment.meta().to) == offsets).cloned()
+    }
+}
+
 /// Runs one sealer.
 #[derive(Debug)]
 pub struct Sealer;
@@ -112,7 +120,7 @@ impl Actor for Sealer {
 
 impl SealerArguments {
     fn seal(&self, order: Order) {
-        let ([offsets, _], this) = (order.work.offsets(), self.clone());
+        let (offsets, this) = (order.work.head(), self.clone());
         let (fetching, Order { work, done, reply, .. }) = (self.fetch(&order, offsets), order);
         self.folder.run_after(&self.site.env, Lane::Seal, &reply, "sealing", fetching, move |fetched| {
             let outcome = once(&done.head, || this.write_head(&work, fetched));
@@ -121,7 +129,7 @@ impl SealerArguments {
     }
 
     fn merge(&self, order: Order, segments: Vec<Arc<Segment>>) {
-        let ([_, offsets], through, this) = (order.work.offsets(), order.work.through(), self.clone());
+        let (offsets, through, this) = (order.work.merge(), order.work.through(), self.clone());
         let (fetching, Order { done, reply, .. }) = (self.fetch(&order, offsets), order);
         self.folder.run_after(&self.site.env, Lane::Merge, &reply, "merging", fetching, move |fetched| {
             let merged = once(&done.merged, || this.write_merged(through, &segments, fetched)).map_err(|error| {
@@ -137,6 +145,7 @@ impl SealerArguments {
 
     fn fetch(&self, order: &Order, offsets: Option<(Offset, Offset)>) -> impl Future<Output = Option<Fetched>> + use<> {
         let (site, shard, leader, waiting) = (self.site.clone(), self.shard, order.leader, order.reply.clone());
+        let offsets = offsets.filter(|offsets| order.done.segment(*offsets).is_none());
         async move { blocks::fetch(&site, leader?, shard, offsets?, &waiting).await }
     }
 
@@ -144,9 +153,10 @@ impl SealerArguments {
         let (started, shard, index) = (Instant::now(), self.shard, work.through().0);
         let adopted = fetched.and_then(|fetched| {
             let SealWork::Shard(job) = work else { return None };
-            self.adopt(job.offsets()?, job.digest().ok()?, fetched)
+            let adopted = self.adopt(job.offsets()?, job.digest().ok()?, fetched).map(Written::of);
+            adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(Written::default))
         });
-        let written = adopted.map(Written::of).map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
+        let written = adopted.map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
         self.site.metrics.sealed(written.raw_bytes(), written.bytes(), started.elapsed());
         if written.bytes() > 0 {
             tracing::info!(%shard, index, bytes = written.bytes(), "segment written");

@@ -80,7 +80,7 @@ impl ReplicaState {
 
     /// Whether segments are being merged that an offset may lie in.
     pub(super) fn is_merging(&self) -> bool {
-        self.merging.is_some() || self.seals.iter().any(|seal| seal.work.merges())
+        self.merging.is_some() || self.seals.iter().any(|seal| seal.work.merge().is_some())
     }
 
     /// The segments that a seal proposed now should have merged.
@@ -167,9 +167,8 @@ impl ReplicaState {
     pub(super) fn segment(&self, offsets: (Offset, Offset)) -> Result<Arc<Segment>, Refusal> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
         let of_seal = |seal: &Seal| {
-            let at = seal.work.offsets().iter().position(|of| *of == Some(offsets))?;
-            let written = seal.written.as_ref().and_then(|written| written.segments()[at]);
-            Some(written.cloned().ok_or(if leads { Refusal::Busy } else { Refusal::Gone }))
+            let names = [seal.work.head(), seal.work.merge()].contains(&Some(offsets));
+            names.then(|| seal.done.segment(offsets).ok_or(if leads { Refusal::Busy } else { Refusal::Gone }))
         };
         let registered = self.machine.as_ref().and_then(|machine| machine.segment(offsets));
         registered.map(Ok).or_else(|| self.seals.iter().find_map(of_seal)).unwrap_or(Err(Refusal::Gone))
