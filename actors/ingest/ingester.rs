@@ -177,7 +177,10 @@ impl IngesterState {
                         let _ = reply.send(landing);
                     }
                 }
-                Effect::Duplicate => self.arguments.metrics.duplicate(),
+                Effect::Duplicate => {
+                    tracing::debug!("a part came again");
+                    self.arguments.metrics.duplicate();
+                }
             }
         }
     }
