@@ -24,7 +24,7 @@ const LEAD_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// How many kills
+    /// How often a leader fails
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Stop the leader with SIGSTOP, as if its machine fell silent. Node 1 takes all writes and is spared
@@ -74,11 +74,11 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     }
     worst.sort_unstable();
     every.sort_unstable();
-    let bench =
-        format!("failover, 3 nodes, 16 shards, {} {}", args.rounds, if args.silent { "stops" } else { "kills" });
+    let fault = if args.silent { "stop" } else { "kill" };
+    let bench = format!("failover, 3 nodes, 16 shards, {} {fault}s", args.rounds);
     let mut report = Report::new(bench, format!("{what}, one request of 16 KiB at a time to every shard"));
-    report.milliseconds("last shard resumed, median of kills", quantile(&worst, 0.5));
-    report.milliseconds("last shard resumed, worst kill", worst.last().copied().unwrap_or_default());
+    report.milliseconds(&format!("last shard resumed, median of {fault}s"), quantile(&worst, 0.5));
+    report.milliseconds(&format!("last shard resumed, worst {fault}"), worst.last().copied().unwrap_or_default());
     report.milliseconds("any shard resumed, median", quantile(&every, 0.5));
     let totals = traffic.totals();
     report.figure("requests sent again", totals.again as f64, "");

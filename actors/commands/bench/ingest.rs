@@ -17,13 +17,12 @@ use millpond_actors::client::input::Line;
 use millpond_actors::client::local::LocalCluster;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::super::{bytes_argument, now, selector};
+use super::cost::Zstd;
 use super::rest::rested;
-use super::{
-    ATTEMPT, Common, LOAD_AT_MOST, MEMORY_AT_MOST, Report, Scratch, amplification, lines, quantile, start_secured,
-};
+use super::{ATTEMPT, Common, MEMORY_AT_MOST, Report, Scratch, amplification, lines, quantile, start_secured};
 
 /// Raw bytes of lines in one push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;
@@ -31,6 +30,8 @@ pub(super) const PUSH_BYTES: usize = 1 << 20;
 const GROUP_BYTES: usize = 4 << 20;
 /// How long a push is tried.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Milliseconds within which 99 of 100 pushes are to be answered at half of the greatest rate.
+const P99_AT_MOST: f64 = 30.0;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
@@ -86,6 +87,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         data,
     );
 
+    let zstd = Zstd::before(lines.iter().map(|line| &line.text))?;
     let scratch = Scratch::make(&args.common)?;
     let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT).await?;
     let cpu_before = cluster.cpu()?;
@@ -111,22 +113,15 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     );
     report.figure("baseline: append + fdatasync of the same bodies in 4 MiB groups", append_rate, "MB/s of raw lines");
     let decode_cost = decode.as_secs_f64() / gb;
-    let cost = report.figure_over(
+    report.figure_over(
         "processor time of all nodes, sealing and merging included",
         cpu.as_secs_f64() / gb,
         "s/GB",
         decode_cost,
     );
-    match args.nodes {
-        1 => cost.at_most(LOAD_AT_MOST.0),
-        3 => cost.at_most(LOAD_AT_MOST.1),
-        _ => cost,
-    };
     report.figure("of it until the last acknowledgement", cpu_acknowledged.as_secs_f64() / gb, "s/GB");
     report.figure("baseline: decode only", decode_cost, "s/GB");
-    let zstd_cost = zstd_only(&lines)?;
-    report.figure("baseline: zstd -3 of the lines on one core", zstd_cost, "s/GB");
-    report.figure("processor time of all nodes over that of zstd", cpu.as_secs_f64() / gb / zstd_cost, "");
+    zstd.judge(&mut report, args.nodes, cpu.as_secs_f64() / gb)?;
     let mut sorted = loaded.latencies;
     sorted.sort_unstable();
     report.milliseconds("latency of a push, p50", quantile(&sorted, 0.5));
@@ -135,7 +130,30 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     report.figure("baseline: the bodies as sent", sent_bytes as f64 / 1e6, "MB");
     report.figure("most memory of one node", peak as f64 / 1e6, "MB").at_most(MEMORY_AT_MOST);
     report.figure("nodes at rest when read (1 is yes)", f64::from(u8::from(rested)), "");
+    drop(scratch);
+    at_half_rate(&mut report, args, pushes, 2 * loaded.took).await?;
     Ok(report)
+}
+
+/// Sends the pushes to new nodes, evenly spread over a time. No push waits for another, and its latency counts from when it was due.
+async fn at_half_rate(report: &mut Report, args: &Args, pushes: Vec<Push>, over: Duration) -> Result<()> {
+    let scratch = Scratch::make(&args.common)?;
+    let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT).await?;
+    let bar = bar(pushes.iter().map(|push| push.line_bytes as u64).sum());
+    let (every, mut due, mut tasks) = (over / u32::try_from(pushes.len().max(1))?, Instant::now(), JoinSet::new());
+    for (number, push) in pushes.into_iter().enumerate() {
+        due += every;
+        sleep_until(due).await;
+        bar.inc(push.line_bytes as u64);
+        let mut pusher = Pusher::new(client.clone(), cluster.urls(), number, PATIENCE);
+        tasks.spawn(async move { pusher.push(&push.body).await.map(|_| due.elapsed()) });
+    }
+    let mut latencies = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    bar.finish_and_clear();
+    latencies.sort_unstable();
+    report.milliseconds("latency of a push at half the rate, p50", quantile(&latencies, 0.5));
+    report.milliseconds("latency of a push at half the rate, p99", quantile(&latencies, 0.99)).at_most(P99_AT_MOST);
+    Ok(())
 }
 
 /// The lines, repeated to at least `bytes`, as pushes; each record has its own time, so no push is a retry of another.
@@ -212,19 +230,6 @@ pub(super) async fn load(
     let took = began.elapsed();
     bar.finish_and_clear();
     Ok(Loaded { took, line_bytes, latencies })
-}
-
-/// Seconds that zstd takes for a GB of these lines at level 3, the median of five runs.
-fn zstd_only(lines: &[Line]) -> Result<f64> {
-    let text: String = lines.iter().flat_map(|line| [line.text.as_str(), "\n"]).collect();
-    let mut times = [Duration::ZERO; 5];
-    for time in &mut times {
-        let began = Instant::now();
-        zstd::stream::copy_encode(text.as_bytes(), std::io::sink(), 3)?;
-        *time = began.elapsed();
-    }
-    times.sort_unstable();
-    Ok(quantile(&times, 0.5).as_secs_f64() * 1e9 / text.len() as f64)
 }
 
 /// Time on one core to undo snappy and walk the protobuf of every push, and nothing else.

@@ -6,6 +6,7 @@ mod ask;
 mod blocks;
 mod clients;
 mod clock;
+mod cost;
 mod drain;
 mod failover;
 mod fill;
@@ -23,6 +24,7 @@ mod report;
 mod requests;
 mod rest;
 mod set;
+mod spellings;
 mod streams;
 mod tenants;
 mod token;
@@ -48,8 +50,6 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const ATTEMPT: Duration = Duration::from_secs(15);
 /// Lines that the generator makes for a bench; they are repeated.
 const GENERATED_LINES: usize = 400_000;
-/// Processor seconds of all nodes that a GB of lines may take, sealing and merging included: of one node, and of three.
-const LOAD_AT_MOST: (f64, f64) = (17.0, 40.0);
 /// Memory that a node may take under load, in MB.
 const MEMORY_AT_MOST: f64 = (400 << 20) as f64 / 1e6;
 

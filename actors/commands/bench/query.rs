@@ -22,12 +22,13 @@ use super::ask::{Asked, MINUTE};
 use super::blocks::{self, Baseline, Packing};
 use super::clients::{Crowd, Request};
 use super::clock::Clock;
+use super::cost::Zstd;
 use super::ingest::{self, Loaded, PUSH_BYTES, Push};
 use super::plain::{Plain, Searched, Searcher};
 use super::questions::{Expected, Question, check, pairs, questions};
 use super::rest::rested;
 use super::set::{self, Row, SPAN, Set};
-use super::{Common, LOAD_AT_MOST, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, amplification, lines, start};
+use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, amplification, lines, spellings, start};
 
 /// A node ends a query before.
 const PATIENCE: Duration = Duration::from_secs(65);
@@ -40,6 +41,8 @@ const TEMPLATES_MAX: usize = 24_000;
 const SHORT: i64 = 15 * MINUTE;
 /// What a query may take over the short range, in milliseconds.
 const SHORT_AT_MOST: f64 = 10.0;
+/// What a search of all lines of the day may take, over a plain search of the raw lines.
+const SEARCH_AT_MOST: f64 = 0.4;
 /// What a query may take cold: so many times what it takes warm, and so many milliseconds.
 const COLD_AT_MOST: (f64, f64) = (3.0, 20.0);
 /// Raw megabytes of lines that one core runs through an expression in a second.
@@ -47,7 +50,7 @@ const EXPRESSION_AT_LEAST: f64 = 250.0;
 /// The least processor time that can be told.
 const CPU_LEAST: Duration = Duration::from_millis(10);
 /// Allocated bytes of segments and manifests over what `zstd -3` makes of the lines.
-const DISK_AT_MOST: f64 = 0.82;
+const DISK_AT_MOST: f64 = 0.65;
 /// Pushes that are made ready before many clients are measured; they are sent again and again.
 const PUSHES_READY: usize = 64;
 /// Lines between two looks at the clock.
@@ -56,9 +59,13 @@ const LOOK_EVERY: u64 = 1 << 14;
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "\
 Every answer is held to plain counting in the same lines; one that differs is shown as WRONG. What is measured, in this order:
-  the load, sealing and merging included      ten queries over 24 hours and 15 minutes, and an expression without a literal
-  the ten after a restart, nothing cached     columns, opening and decoding of the node's blocks
-  64 clients without pushes and beside them   with --input: how its lines pack as sealed blocks
+  the load, sealing and merging included
+  ten queries over 24 hours and 15 minutes, and an expression without a literal
+  the ten after a restart, nothing cached
+  columns, opening and decoding of the node's blocks
+  the JSON query where values hold escaped quotes
+  64 clients without pushes and beside them
+  with --input: how its lines pack as sealed blocks
 
 A figure with a bound says PASS or MISS. --rows 200000 gives a first look.")]
 pub(super) struct Args {
@@ -133,6 +140,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     amplification::report(&mut report, &bench.cluster, &bench.client).await?;
     bench.ask_cold(&mut report, warm).await?;
     bench.look_into_blocks(&mut report).await?;
+    clock.phase("JSON in other spellings")?;
+    spellings::measure(&mut report, &bench.cluster, &bench.asked(SPAN), &day.set, day.plain.day.failed_json).await?;
     bench.ask_beside_pushes(&mut report).await?;
     drop(bench);
     if let Some(packing) = packing {
@@ -159,13 +168,14 @@ impl Bench<'_> {
     async fn load(&self, report: &mut Report) -> Result<()> {
         let Self { clock, day, client, cluster } = self;
         clock.phase("loading")?;
+        let zstd = Zstd::before(day.set.iter().map(|row| row.text))?;
         let before = cluster.cpu()?;
         let pushes = pushes(&day.set, day.set.iter());
         let loading = ingest::load(cluster, client, ingest::bar(day.plain.bytes), pushes, WRITERS);
         let loaded = timeout_at(clock.until, loading).await.context("loading took too long")??;
         clock.phase("waiting until idle heads are sealed and the node rests")?;
         let rested = rested(cluster, client).await?;
-        report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested);
+        report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested, zstd)?;
         let merging = amplification::merge_seconds(cluster, client).await?;
         report.figure("of it at most for merging", merging / (loaded.line_bytes as f64 / 1e9), "s/GB");
         report.figure("most memory of the node, when loaded", peak_mb(cluster)?, "MB").at_most(MEMORY_AT_MOST);
@@ -268,12 +278,13 @@ fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain>
     Ok(plain)
 }
 
-fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool) {
+fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool, zstd: Zstd) -> Result<()> {
     let (gb, took) = (loaded.line_bytes as f64 / 1e9, loaded.took.as_secs_f64());
     report.figure("loaded", gb * 1e3 / took, "MB/s of raw lines");
     let cost = cpu.as_secs_f64() / gb;
-    report.figure("processor time of the load, sealing and merging included", cost, "s/GB").at_most(LOAD_AT_MOST.0);
+    report.figure("processor time of the load, sealing and merging included", cost, "s/GB");
     report.figure("node at rest when asked (1 is yes)", f64::from(u8::from(rested)), "");
+    zstd.judge(report, 1, cost)
 }
 
 /// What the sealed part of the set takes on disk, over what `zstd -3` makes of as large a part of the lines.
@@ -283,7 +294,7 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
         query: r#"sum(count_over_time({service=~".+"}[24h]))"#.to_owned(),
         instant: true,
         expected: Expected::Sum(plain.day.by_service.values().sum()),
-        at_most: f64::INFINITY,
+        at_most: None,
     };
     let answer: Value = serde_json::from_slice(&asked.get(&asked.url(&all)).await?)?;
     check(&all.expected, &answer).context("counting all records")?;
@@ -336,10 +347,10 @@ async fn ask_warm(
         }
     };
     let is_day = asked.span == SPAN;
-    let figure = report.milliseconds(&name, median).at_most(if is_day { question.at_most } else { SHORT_AT_MOST });
-    if let Some(search) = searches.iter().find(|search| is_day && search.name == question.name) {
-        figure.over(search.raw.as_secs_f64() * 1e3);
-    }
+    let search = searches.iter().find(|search| is_day && search.name == question.name);
+    let plain = search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3);
+    let most = if is_day { question.at_most.unwrap_or(SEARCH_AT_MOST * plain) } else { SHORT_AT_MOST };
+    let figure = report.milliseconds(&name, median).at_most(most).over(plain);
     if figure.misses() {
         match asked.explained(question).await {
             Ok(explained) => {

@@ -25,8 +25,8 @@ pub(super) struct Question {
     /// Whether it is asked at one moment, over the span before it.
     pub(super) instant: bool,
     pub(super) expected: Expected,
-    /// Milliseconds that it may take over the whole day.
-    pub(super) at_most: f64,
+    /// Milliseconds that it may take over the whole day; `None` where a baseline bounds it.
+    pub(super) at_most: Option<f64>,
 }
 
 /// The ten questions about a span of the set, which ends where the set does.
@@ -51,28 +51,28 @@ pub(super) fn questions(plain: &Plain, counted: &Counted, range: &str) -> Vec<Qu
         query: format!("sum by (service)(count_over_time({all}[1m]))"),
         instant: false,
         expected: Expected::Sum(rows),
-        at_most: 20.0,
+        at_most: Some(20.0),
     };
     let hosts = Question {
         name: "hosts",
         query: format!("topk({TOP}, sum by (host)(count_over_time({all} | level=\"error\" [{range}])))"),
         instant: true,
         expected: Expected::Top(top),
-        at_most: 20.0,
+        at_most: Some(20.0),
     };
     let json = r#"{service="nginx-json"} | json j_status="status" | j_status >= 500"#;
     let last = r#"{service="hdfs"} |= `block`"#.to_owned();
     vec![
-        search("needle", format!("{all} |= `{}`", plain.needle), u64::from(is_day), 3.0),
-        search("absent", format!("{all} |= `{}`", plain.absent), 0, 2.0),
-        sum("substring", &format!("{all} |= `{SUBSTRING}`"), counted.substring, 200.0),
-        sum("regex", &format!("{all} |~ `{PASSWORD}`"), counted.password, 120.0),
+        search("needle", format!("{all} |= `{}`", plain.needle), u64::from(is_day), Some(3.0)),
+        search("absent", format!("{all} |= `{}`", plain.absent), 0, Some(2.0)),
+        sum("substring", &format!("{all} |= `{SUBSTRING}`"), counted.substring, None),
+        sum("regex", &format!("{all} |~ `{PASSWORD}`"), counted.password, None),
         minute,
         hosts,
-        sum("word", &format!("{all} |~ `{WORD}`"), counted.word, 60.0),
-        sum("status", &format!("{all} | status >= 500"), counted.failed, 5.0),
-        sum("JSON", json, counted.failed_json, 30.0),
-        search("last", last, counted.blocks.min(LIMIT as u64), 10.0),
+        sum("word", &format!("{all} |~ `{WORD}`"), counted.word, None),
+        sum("status", &format!("{all} | status >= 500"), counted.failed, Some(5.0)),
+        sum("JSON", json, counted.failed_json, Some(30.0)),
+        search("last", last, counted.blocks.min(LIMIT as u64), Some(5.0)),
     ]
 }
 
@@ -83,7 +83,7 @@ pub(super) fn pairs(counted: &Counted) -> Question {
         query: format!("sum(count_over_time({{service=~\".+\"}} |~ `{PAIR}` [24h]))"),
         instant: true,
         expected: Expected::Sum(counted.pairs),
-        at_most: f64::INFINITY,
+        at_most: None,
     }
 }
 

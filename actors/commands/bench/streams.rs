@@ -101,7 +101,7 @@ impl Records {
 
     fn questions(&self) -> Vec<Question> {
         let (all, stream, number) = (r#"{service=~".+"}"#, self.streams / 2, self.sent / 2);
-        let of = |name, query, instant, expected| Question { name, query, instant, expected, at_most: f64::INFINITY };
+        let of = |name, query, instant, expected| Question { name, query, instant, expected, at_most: None };
         let count = |selector: &str| format!("sum(count_over_time({selector}[24h]))");
         let per_minute = format!("sum by (service)(count_over_time({all}[1m]))");
         let stream_count = Expected::Sum(self.of_stream(stream));

@@ -1,0 +1,55 @@
+//! Processor time in a unit that moves with the machine: what `zstd -3` takes for the same lines on one core.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::Report;
+
+/// Bytes of the lines that are packed, at most.
+const SAMPLE_BYTES: usize = 32 << 20;
+/// They are packed again and again for so long.
+const SAMPLE_FOR: Duration = Duration::from_secs(3);
+/// By their number, how many times the baseline all nodes may take.
+const AT_MOST: [(u64, f64); 2] = [(1, 5.0), (3, 9.0)];
+
+/// The baseline of a load. It is taken before and after, since the speed of a shared machine drifts.
+pub(super) struct Zstd {
+    text: String,
+    before: f64,
+}
+
+impl Zstd {
+    pub(super) fn before(lines: impl Iterator<Item = impl AsRef<str>>) -> Result<Self> {
+        let mut text = String::new();
+        for line in lines {
+            text.extend([line.as_ref(), "\n"]);
+            if text.len() >= SAMPLE_BYTES {
+                break;
+            }
+        }
+        Ok(Self { before: seconds_per_gb(&text)?, text })
+    }
+
+    /// Judges the seconds that so many nodes took for a GB.
+    pub(super) fn judge(self, report: &mut Report, nodes: u64, cost: f64) -> Result<()> {
+        let after = seconds_per_gb(&self.text)?;
+        report.figure("baseline: zstd -3 of the lines on one core, before", self.before, "s/GB");
+        report.figure("baseline: zstd -3 of the lines on one core, after", after, "s/GB");
+        let ratio =
+            report.figure("processor time of all nodes over that of zstd", cost / self.before.midpoint(after), "");
+        if let Some((_, most)) = AT_MOST.iter().find(|(of, _)| *of == nodes) {
+            ratio.at_most(*most);
+        }
+        Ok(())
+    }
+}
+
+fn seconds_per_gb(text: &str) -> Result<f64> {
+    let (began, mut bytes) = (Instant::now(), 0);
+    while began.elapsed() < SAMPLE_FOR {
+        zstd::stream::copy_encode(text.as_bytes(), std::io::sink(), 3)?;
+        bytes += text.len();
+    }
+    Ok(began.elapsed().as_secs_f64() * 1e9 / bytes as f64)
+}

@@ -1,0 +1,83 @@
+//! The JSON query of the query bench over the same objects, spelled in the ways that loggers spell them.
+
+use anyhow::Result;
+use indicatif::ProgressBar;
+use millpond_actors::client::http::{self, StreamBody};
+use millpond_actors::client::local::LocalCluster;
+use serde_json::{Map, Value};
+
+use super::Report;
+use super::ask::Asked;
+use super::ingest::{self, Push};
+use super::questions::{Expected, Question};
+use super::rest::rested;
+use super::set::{Row, Set};
+
+/// Records of one push.
+const PUSH_ROWS: usize = 2_000;
+
+#[derive(Clone, Copy)]
+struct Spelling {
+    name: &'static str,
+    /// What stands around each text, inside its quotes.
+    around: &'static str,
+    /// What follows a colon or a comma.
+    blank: &'static str,
+}
+
+/// The first is the baseline of the others.
+const SPELLINGS: [Spelling; 3] = [
+    Spelling { name: "compact", around: "", blank: "" },
+    Spelling { name: "with escaped quotes", around: "\"", blank: "" },
+    Spelling { name: "with escaped quotes and blanks", around: "\"", blank: " " },
+];
+
+impl Spelling {
+    /// The stream has no `service`, so the other questions do not see it.
+    fn selector(self) -> String {
+        format!("{{spelling=\"{}\"}}", self.name)
+    }
+
+    fn push(self, rows: &[Row]) -> Result<Push> {
+        let Self { around, blank, .. } = self;
+        let (mut stream, mut line_bytes) = (StreamBody::new(self.selector().as_str()), 0);
+        for row in rows {
+            let member = |(name, value): (String, Value)| {
+                let value =
+                    if let Value::String(text) = value { format!("{around}{text}{around}").into() } else { value };
+                format!("\"{name}\":{blank}{value}")
+            };
+            let members: Vec<String> = serde_json::from_str::<Map<_, _>>(&row.text)?.into_iter().map(member).collect();
+            let line = format!("{{{}}}", members.join(&format!(",{blank}")));
+            stream.push(row.timestamp, &line, std::iter::empty());
+            line_bytes += line.len();
+        }
+        Ok(Push { body: http::encode([&stream]), line_bytes })
+    }
+}
+
+/// Sends the JSON lines of a set in each spelling, and counts the `failed` ones once they are sealed.
+pub(super) async fn measure(
+    report: &mut Report,
+    cluster: &LocalCluster,
+    asked: &Asked<'_>,
+    set: &Set,
+    failed: u64,
+) -> Result<()> {
+    let rows: Vec<Row> = set.iter().filter(|row| set.service(row) == "nginx-json").collect();
+    for spelling in SPELLINGS {
+        let pushes = rows.chunks(PUSH_ROWS).map(|rows| spelling.push(rows)).collect::<Result<Vec<_>>>()?;
+        ingest::load(cluster, asked.client, ProgressBar::hidden(), pushes.into_iter(), 1).await?;
+    }
+    rested(cluster, asked.client).await?;
+    let mut first = None;
+    for spelling in SPELLINGS {
+        let (name, selector) = (spelling.name, spelling.selector());
+        let query = format!("sum(count_over_time({selector} | json j_status=\"status\" | j_status >= 500 [24h]))");
+        let question = Question { name, query, instant: true, expected: Expected::Sum(failed), at_most: None };
+        let (median, _) = asked.median(&question).await?;
+        let baseline = first.get_or_insert(median).as_secs_f64() * 1e3;
+        report.milliseconds(&format!("JSON in one stream, {name}"), median).over(baseline);
+    }
+    Ok(())
+}
