@@ -478,7 +478,7 @@ impl Serving {
 fn space(board: &Board) -> http::ops::SpaceReport {
     let standings = board.standings();
     http::ops::SpaceReport {
-        disk: *board.fill().borrow(),
+        disk: board.fill(),
         dropped_segments: standings.iter().map(|standing| standing.dropped_segments).sum(),
         dropped_bytes: standings.iter().map(|standing| standing.dropped_bytes).sum(),
     }

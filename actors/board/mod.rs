@@ -252,9 +252,14 @@ impl Board {
         &self.seen.room
     }
 
-    /// How full the disk is.
-    pub fn fill(&self) -> &watch::Sender<Fill> {
-        &self.seen.fill
+    /// How full the disk is. It is a copy: who reads twice under one borrow deadlocks with a writer in between.
+    pub fn fill(&self) -> Fill {
+        *self.seen.fill.borrow()
+    }
+
+    /// Publishes how full the disk is.
+    pub fn fill_is(&self, fill: Fill) {
+        self.seen.fill.send_replace(fill);
     }
 
     /// Whether there is room for what clients send; otherwise why not, in words for them.
@@ -262,7 +267,7 @@ impl Board {
         if *self.seen.room.borrow() == Room::ReserveOnly {
             return Err("the disk of this node is full; free space, or send to another node");
         }
-        if self.seen.fill.borrow().mark == Mark::Refusing {
+        if self.fill().mark == Mark::Refusing {
             return Err("the disk of this node is nearly full; free space, or send to another node");
         }
         Ok(())

@@ -93,14 +93,14 @@ impl Actor for DiskWatch {
 impl DiskWatchState {
     fn seen(&self, myself: &Own<DiskWatchMessage>, free_bytes: u64, total_bytes: u64) {
         let DiskWatchArguments { limits, board, .. } = &self.arguments;
-        let before = board.fill().borrow().mark;
+        let before = board.fill().mark;
         let mut fill = Fill { free_bytes, total_bytes, mark: before };
         fill.mark = reached(&fill, limits);
         myself.detail("used", format_args!("{} %", fill.used_percent()));
         if fill.mark != before {
             tell(before, &fill);
         }
-        board.fill().send_if_modified(|shown| std::mem::replace(shown, fill) != fill);
+        board.fill_is(fill);
     }
 }
 

@@ -26,7 +26,7 @@ impl<'s> Status<'s> {
             version: &site.build.version,
             now_ms: site.env.clock.now() / 1_000_000,
             fault_injection: site.config.node.fault_injection,
-            disk: *site.board.fill().borrow(),
+            disk: site.board.fill(),
             copies: site.transfers.copies().reports(),
         }
     }

@@ -31,7 +31,7 @@ pub fn survey(
             memory: vec![taken("requests", &memory.requests), taken("queries", &memory.queries)],
             disk_free_bytes: disk.free_bytes().ok(),
             disk_total_bytes: disk.total_bytes().ok(),
-            disk_warning: board.fill().borrow().mark >= Mark::Warning,
+            disk_warning: board.fill().mark >= Mark::Warning,
             disk_full: board.takes_ingest().is_err(),
             ready: board.ready().is_ok(),
         }
