@@ -5,7 +5,8 @@ use millpond_simulations::naive::check::{self, Report};
 #[test]
 fn the_engine_answers_as_the_naive_evaluator() {
     let mut total = Report::default();
-    for seed in 0..15 {
+    // Seed 1052 matches `.` against a label with a line break.
+    for seed in (0..15).chain([1052]) {
         total += check::run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error:#}"));
     }
     let shown: Vec<String> = total.differences.iter().take(3).map(|one| format!("{one:#?}")).collect();

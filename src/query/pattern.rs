@@ -223,7 +223,7 @@ impl Alternative {
                 Self::Texts(vec![text.as_bytes().to_vec()])
             }
             (FilterOp::Matches | FilterOp::NotMatches, Wanted::Text(text)) => {
-                // In lines, unlike in labels, `.` is any character, a line break too.
+                // In lines, unlike in labels, `.` ends at a line break.
                 let hir = hir(text, syntax::Config::new())?;
                 // An expression that is nothing but texts is found faster as such.
                 match texts(&hir) {

@@ -81,7 +81,7 @@ impl<'a> Evaluator<'a> {
                 }
             }
             MetricExpr::LabelReplace { inner, to, replacement, from, regex } => {
-                let expression = texts::regex(&format!("^(?:{regex})$"));
+                let expression = texts::regex(&format!("^(?s:{regex})$"));
                 let mut series = self.at(inner, time)?.series();
                 for (labels, _) in &mut series {
                     let value = labels.get(from).cloned().unwrap_or_default();

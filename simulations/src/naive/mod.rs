@@ -144,8 +144,8 @@ pub fn ends(start: i64, end: i64, step: i64) -> (i64, i64) {
 
 /// Whether a value fits a matcher; of an absent label it is empty.
 fn fits(matcher: &Matcher, value: &str) -> bool {
-    // A matcher's expression must match the whole value, and `.` matches no line end.
-    let matches = || texts::regex(&format!("^(?:{})$", matcher.value)).is_match(value);
+    // A matcher's expression must match the whole value, and `.` matches a line end too.
+    let matches = || texts::regex(&format!("^(?s:{})$", matcher.value)).is_match(value);
     match matcher.op {
         MatchOp::Equal => value == matcher.value,
         MatchOp::NotEqual => value != matcher.value,
