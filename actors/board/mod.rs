@@ -7,6 +7,7 @@
 //! for a change. Nobody waits for a reader.
 
 mod announcement;
+mod clocks;
 mod fill;
 pub mod heads;
 mod standing;
@@ -16,15 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use millpond::cluster::{Cluster, Member};
+use millpond::cluster::Cluster;
 use millpond::consensus::Role;
 use millpond::id::{Level, NodeId, ShardId, StoreId};
 use millpond::limits;
-use millpond::placement::MemberState;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 pub use self::announcement::Announcement;
+use self::clocks::Reading;
+pub use self::clocks::SharedTime;
 pub use self::fill::{Fill, Mark, Room};
 pub use self::standing::{Follower, Phase, Standing};
 use self::tenants::Tenants;
@@ -61,23 +62,6 @@ pub struct Board {
     seen: Arc<Seen>,
 }
 
-/// The time as the majority of the connected nodes has it: the median of their clocks. Two nodes that disagree have no
-/// majority; the true time may be either's. A node that is not connected to a majority of its cluster does not know how late it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SharedTime {
-    /// It is not earlier, in nanoseconds since the Unix epoch.
-    pub earliest: i64,
-    /// It is not later.
-    pub latest: i64,
-}
-
-impl SharedTime {
-    fn of(mut clocks: Vec<i64>) -> Self {
-        clocks.sort_unstable();
-        Self { earliest: clocks[(clocks.len() - 1) / 2], latest: clocks[clocks.len() / 2] }
-    }
-}
-
 /// What a board shows.
 #[derive(Debug)]
 struct Seen {
@@ -92,9 +76,8 @@ struct Seen {
     unfit: watch::Sender<BTreeSet<NodeId>>,
     /// How short of memory each connected peer is.
     pressure: watch::Sender<BTreeMap<NodeId, Pressure>>,
-    /// What the clock of each connected peer showed, and when that was heard. Not how far it is ahead of this node's: that
-    /// would jump with this one.
-    clocks: watch::Sender<BTreeMap<NodeId, (i64, Instant)>>,
+    /// What the clock of each peer showed last; also of peers that are gone.
+    clocks: watch::Sender<BTreeMap<NodeId, Reading>>,
     /// The newest level that this node and each connected peer knows.
     levels: watch::Sender<BTreeMap<NodeId, Level>>,
     /// What tenants may still send.
@@ -296,7 +279,7 @@ impl Board {
             pressure.insert(peer, said.pressure);
         });
         self.seen.clocks.send_modify(|clocks| {
-            clocks.insert(peer, (said.clock, Instant::now()));
+            clocks.insert(peer, Reading::new(said.clock));
         });
         if (1..=limits::ADDRESS_BYTES_MAX).contains(&said.http.len()) {
             self.seen
@@ -339,15 +322,13 @@ impl Board {
         self.seen.blank.borrow().get(&peer).copied()
     }
 
-    /// A peer is not connected any more: what it said no longer counts.
+    /// A peer is not connected any more: what it said no longer counts, but for its clock.
     pub fn lost(&self, peer: NodeId) {
         self.seen.unfit.send_if_modified(|unfit| unfit.remove(&peer));
         self.seen.pressure.send_modify(|pressure| {
             pressure.remove(&peer);
         });
-        self.seen.clocks.send_modify(|clocks| {
-            clocks.remove(&peer);
-        });
+        self.seen.clocks.send_modify(|clocks| clocks.get_mut(&peer).into_iter().for_each(Reading::disconnect));
         self.seen.levels.send_modify(|levels| {
             levels.remove(&peer);
         });
@@ -366,42 +347,6 @@ impl Board {
                 news
             });
         }
-    }
-
-    /// The clock that shard time may follow: this node's, but not more than a little past the median of the clocks of
-    /// the nodes that are connected. So one clock that jumps expires nothing.
-    pub fn sober(&self, now: i64) -> i64 {
-        let ahead = i64::try_from(limits::SHARD_TIME_AHEAD_MAX.as_nanos()).expect("a minute");
-        now.min(self.shared_time(now).earliest.saturating_add(ahead))
-    }
-
-    /// The time by the clocks of the nodes that are connected; `now` is that of this one.
-    pub fn shared_time(&self, now: i64) -> SharedTime {
-        self.time_by(self.clocks(&self.seen.clocks.borrow(), now).map(|(_, clock)| clock).collect())
-    }
-
-    fn time_by(&self, clocks: Vec<i64>) -> SharedTime {
-        let belongs = |member: &&Member| member.state != MemberState::Removed;
-        let members = self.seen.cluster.borrow().members().values().filter(belongs).count();
-        // A node that has just started does not know yet how many there are.
-        let majority = members > 0 && clocks.len() * 2 > members;
-        let time = SharedTime::of(clocks);
-        if majority { time } else { SharedTime { latest: i64::MAX, ..time } }
-    }
-
-    /// How far the clock of each connected node is ahead of those of the others, in nanoseconds; `now` is that of this one.
-    pub fn clocks_ahead(&self, now: i64) -> BTreeMap<NodeId, i64> {
-        let clocks: BTreeMap<NodeId, i64> = self.clocks(&self.seen.clocks.borrow(), now).collect();
-        let SharedTime { earliest, latest } = self.time_by(clocks.values().copied().collect());
-        let ahead = |clock: i64| clock.saturating_sub(clock.clamp(earliest, latest));
-        clocks.into_iter().map(|(node, clock)| (node, ahead(clock))).collect()
-    }
-
-    /// What the clocks of this node and of those that are connected show.
-    fn clocks(&self, heard: &BTreeMap<NodeId, (i64, Instant)>, now: i64) -> impl Iterator<Item = (NodeId, i64)> {
-        let since = |heard: &Instant| i64::try_from(heard.elapsed().as_nanos()).unwrap_or(i64::MAX);
-        let shown = heard.iter().map(move |(node, (clock, heard))| (*node, clock.saturating_add(since(heard))));
-        shown.chain([(self.node, now)])
     }
 
     /// Whether a peer may lead, as it last said.
@@ -437,62 +382,14 @@ pub const LEADER_POLL: Duration = Duration::from_millis(25);
 mod tests {
     use super::*;
     use crate::host::system::MachineClock;
-    use crate::links::tests::{admit, agree, formed};
+    use crate::links::tests::formed;
     use crate::supervision::TreeIdentity;
 
-    const MINUTE: i64 = 60_000_000_000;
-    const DAY: i64 = 24 * 60 * MINUTE;
-
-    fn board() -> Board {
+    pub(super) fn board() -> Board {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::Boot(1) };
         let board = Board::new(NodeId(1), 4, &TreeHandle::new(identity, Arc::new(MachineClock), false));
         board.cluster_is(Arc::new(formed(NodeId(1))));
         board
-    }
-
-    #[test]
-    fn a_node_without_a_majority_of_its_cluster_does_not_know_how_late_it_is() {
-        let board = board();
-        assert_eq!(board.shared_time(DAY), SharedTime { earliest: DAY, latest: DAY });
-        let two = watch::Sender::new(Arc::clone(&board.cluster().borrow()));
-        agree(&two, &admit(NodeId(2), "two"));
-        board.cluster_is(Arc::clone(&two.borrow()));
-        assert_eq!(board.shared_time(DAY), SharedTime { earliest: DAY, latest: i64::MAX });
-        board.heard(NodeId(2), &Announcement::new(true, DAY, []));
-        assert!(board.shared_time(DAY).latest < 2 * DAY);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_clock_that_jumps_is_held_a_minute_past_the_median() {
-        let board = board();
-        assert_eq!(board.sober(5 * DAY), 5 * DAY, "a node alone follows its own clock");
-        for peer in [2, 3] {
-            board.heard(NodeId(peer), &Announcement::new(true, DAY, []));
-        }
-        assert_eq!(board.sober(DAY + MINUTE / 2), DAY + MINUTE / 2);
-        assert_eq!(board.sober(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
-        tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(board.sober(3 * DAY), DAY + 2 * MINUTE, "the others' clocks go on");
-        board.heard(NodeId(2), &Announcement::new(true, 9 * DAY, []));
-        board.heard(NodeId(3), &Announcement::new(true, DAY, []));
-        assert_eq!(board.sober(DAY), DAY, "a peer's clock jumped");
-    }
-
-    #[test]
-    fn the_majority_of_the_clocks_has_the_time_and_two_that_disagree_have_none() {
-        let board = board();
-        let time = |now| {
-            let SharedTime { earliest, latest } = board.shared_time(now);
-            // The clocks that were heard go on.
-            [earliest, latest].map(|time| time / MINUTE * MINUTE)
-        };
-        assert_eq!(time(DAY), [DAY, DAY], "a node alone has its own clock");
-        board.heard(NodeId(2), &Announcement::new(true, 2 * DAY, []));
-        assert_eq!(time(DAY), [DAY, 2 * DAY]);
-        assert_eq!(board.clocks_ahead(DAY), [(NodeId(1), 0), (NodeId(2), 0)].into(), "either may be right");
-        board.heard(NodeId(3), &Announcement::new(true, 2 * DAY, []));
-        assert_eq!(time(DAY), [2 * DAY, 2 * DAY]);
-        assert_eq!(board.clocks_ahead(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);
     }
 
     #[test]

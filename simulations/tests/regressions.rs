@@ -98,3 +98,10 @@ fn one_wrong_clock_dates_no_syslog_message() {
 fn a_node_outside_the_cluster_does_not_hold_a_sender_that_would_send_again() {
     holds("held-outside.json");
 }
+
+/// Seed 1660: records were stored twice. The leader's clock was 47 hours ahead, and both its peers died. It stamped an entry by its own
+/// clock, the entry was committed when they were back, and all idempotency keys expired. Now the last readings of lost peers still count.
+#[test]
+fn a_leader_that_loses_its_peers_does_not_follow_its_wrong_clock() {
+    holds("leader-alone-with-its-clock.json");
+}
