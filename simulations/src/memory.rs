@@ -12,6 +12,8 @@ use crate::observe::Observed;
 
 /// Virtual time between two looks.
 const LOOK: Duration = Duration::from_millis(50);
+/// A query that fails is answered before other nodes hear that nobody waits for their parts. That news takes no longer.
+const NEWS: Duration = Duration::from_millis(500);
 
 /// The accounts of a node that runs.
 fn accounts(node: &Node) -> Vec<(&'static str, Account)> {
@@ -36,8 +38,9 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
     }
 }
 
-/// What is still charged.
-pub(crate) fn left(nodes: &[Arc<Node>]) -> Option<String> {
+/// What is still charged once the nodes have heard that the last query is over.
+pub(crate) async fn left(nodes: &[Arc<Node>]) -> Option<String> {
+    sleep(NEWS).await;
     nodes.iter().find_map(|node| {
         let charged = accounts(node).into_iter().find(|(_, account)| account.used() > 0)?;
         let (what, account) = charged;

@@ -162,7 +162,7 @@ impl World {
             self.observed.violation(violation);
         }
         self.ask(case, &content).await;
-        if let Some(left) = memory::left(&self.nodes) {
+        if let Some(left) = memory::left(&self.nodes).await {
             self.observed.violation(format_args!("memory: {left}"));
         }
         if let Some(wrong) = self.operators.told.wrong(&self.nodes) {

@@ -105,3 +105,10 @@ fn a_node_outside_the_cluster_does_not_hold_a_sender_that_would_send_again() {
 fn a_leader_that_loses_its_peers_does_not_follow_its_wrong_clock() {
     holds("leader-alone-with-its-clock.json");
 }
+
+/// Seed 1779, a fault of the simulation: the last query failed at one shard while another node still read its part. Memory was looked at
+/// in that moment. Now that node has time to hear that nobody waits.
+#[test]
+fn the_memory_of_a_failed_query_is_judged_once_all_nodes_know_of_its_end() {
+    holds("part-of-a-failed-query.json");
+}
