@@ -482,7 +482,7 @@ impl Reader {
 /// Reads on until the scan is done or its turn is over.
 fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBool) -> Result<Outcome, QueryError> {
     let stopped = || stop.load(Ordering::Relaxed);
-    let (at_records, paused) = (Cell::new(None), Cell::new(false));
+    let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
     let pace = || {
         if stopped() {
             return Pace::Stop;
@@ -505,10 +505,17 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
             let fits = held.fits(partial.bytes())?;
             return Ok(if fits { Outcome::Done(Box::new(ShardAnswer { partial, held })) } else { Outcome::NoRoom });
         }
-        if paused.get() || stopped() || began.elapsed() >= limits::SCAN_TURN {
-            underway.paused = paused.get();
-            let fits = underway.held.fits(underway.scan.bytes())?;
-            return Ok(if fits { Outcome::More(Box::new(underway)) } else { Outcome::NoRoom });
+        underway.paused = paused.get();
+        let must_end = underway.paused || stopped();
+        if must_end || looked.elapsed() >= limits::SCAN_TURN {
+            if !underway.held.fits(underway.scan.bytes())? {
+                return Ok(Outcome::NoRoom);
+            }
+            // A core idles while a turn is handed on, so a query that is alone keeps its turn.
+            if must_end || turn.holds_up_others() {
+                return Ok(Outcome::More(Box::new(underway)));
+            }
+            looked = Instant::now();
         }
     }
 }

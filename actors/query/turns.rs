@@ -296,6 +296,12 @@ impl Turn {
         self.began
     }
 
+    /// Whether another query waits.
+    pub(super) fn holds_up_others(&self) -> bool {
+        let Open { turns, number } = &*self.cost.0;
+        turns.state().core.do_others_wish(*number)
+    }
+
     /// Whether it goes on: it does at least for a while after `since`, and longer where nobody waits for its place.
     pub(super) fn pace(&self, since: Instant) -> Pace {
         let Stage::AtWork { interrupted, allowance } = &self.stage else { return Pace::GoOn };

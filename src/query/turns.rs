@@ -117,6 +117,10 @@ impl Wishes {
         [leave, go_on, first(&self.begin, Wish::Begin)].into_iter().flatten()
     }
 
+    fn len(&self) -> usize {
+        self.leave.len() + self.go_on.len() + self.begin.len()
+    }
+
     fn is_empty(&self) -> bool {
         self.leave.is_empty() && !self.are_for_places()
     }
@@ -191,7 +195,7 @@ impl Turns {
     pub fn close(&mut self, query: Number) {
         if let Some(known) = self.queries.remove(&query) {
             self.held -= known.held;
-            self.wishes -= known.wishes.leave.len() + known.wishes.go_on.len() + known.wishes.begin.len();
+            self.wishes -= known.wishes.len();
         }
         self.large = self.large.filter(|large| *large != query);
     }
@@ -285,6 +289,11 @@ impl Turns {
     /// Whether any query waits, for whatever it is.
     pub fn are_wished_for(&self) -> bool {
         self.wishes > 0
+    }
+
+    /// Whether any other query waits.
+    pub fn do_others_wish(&self, query: Number) -> bool {
+        self.wishes > self.queries.get(&query).map_or(0, |known| known.wishes.len())
     }
 
     /// Whether a query must wait until others give back what they hold.
@@ -486,6 +495,19 @@ mod tests {
         turns.ask(heavy[3], Wish::Leave);
         assert!(turns.give().is_some(), "so does the one that gave way");
         assert_eq!(turns.clients(), (4, 0));
+    }
+
+    #[test]
+    fn a_query_that_only_waits_for_itself_holds_up_nobody() {
+        let mut turns = Turns::new(Bounds { places: 1, running: 4, bytes: 1 << 30 });
+        let (one, other) = (turns.open(Kind::Client), turns.open(Kind::Peer));
+        turns.ask(one, Wish::Begin);
+        turns.ask(one, Wish::GoOn);
+        assert!(!turns.do_others_wish(one) && turns.do_others_wish(other));
+        let ticket = turns.ask(other, Wish::Leave);
+        assert!(turns.do_others_wish(one));
+        turns.withdraw(other, ticket);
+        assert!(!turns.do_others_wish(one));
     }
 
     #[test]
