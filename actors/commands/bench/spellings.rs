@@ -75,9 +75,14 @@ pub(super) async fn measure(
         let (name, selector) = (spelling.name, spelling.selector());
         let query = format!("sum(count_over_time({selector} | json j_status=\"status\" | j_status >= 500 [24h]))");
         let question = Question { name, query, instant: true, expected: Expected::Sum(failed), at_most: None };
-        let (median, _) = asked.median(&question).await?;
-        let baseline = first.get_or_insert(median).as_secs_f64() * 1e3;
-        report.milliseconds(&format!("JSON in one stream, {name}"), median).over(baseline);
+        let name = format!("JSON in one stream, {name}");
+        match asked.median(&question).await {
+            Ok((median, _)) => {
+                let baseline = first.get_or_insert(median).as_secs_f64() * 1e3;
+                report.milliseconds(&name, median).over(baseline);
+            }
+            Err(error) => report.wrong(format!("{name}: {}: {error:#}", question.query)),
+        }
     }
     Ok(())
 }
