@@ -22,6 +22,7 @@
 
 use std::cell::{OnceCell, RefCell};
 use std::fmt;
+use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -524,11 +525,11 @@ impl Deflate {
     fn append(&mut self, piece: &[u8], out: &mut Vec<u8>) -> u8 {
         let start = out.len();
         if piece.len() >= COMPRESS_FROM {
-            out.resize(start + zstd::zstd_safe::compress_bound(piece.len()), 0);
-            let stored =
-                self.context.compress_to_buffer(piece, &mut out[start..]).expect("the buffer holds the worst case");
+            out.reserve(zstd::zstd_safe::compress_bound(piece.len()));
+            let mut behind = Cursor::new(&mut *out);
+            behind.set_position(start as u64);
+            let stored = self.context.compress_to_buffer(piece, &mut behind).expect("the buffer holds the worst case");
             if stored < piece.len() - piece.len() / 16 {
-                out.truncate(start + stored);
                 return ZSTD;
             }
             out.truncate(start);

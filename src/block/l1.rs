@@ -7,11 +7,12 @@ use bytes::Bytes;
 
 use super::BlockError;
 use super::column::{self, SealedColumns};
+use super::digest::digest;
 use super::frame::{BlockBytes, Container, Deflate};
 use super::records::Records;
 use super::rows::{Projection, Rows, Stream, Summary};
 use super::text::{CutLines, Line, Text};
-use crate::limits::{BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
+use crate::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 const KIND: u8 = 1;
 /// Measured on real logs sorted by stream: level 3 saves 4 % over level 1.
@@ -170,9 +171,23 @@ impl L1 {
         let rows = self.rows(Projection { lines: false, metadata: true })?;
         let lines = CutLines::new(&Text::of_lines(&self.block)?)?;
         let bytes: usize = (0..rows.len()).map(|row| lines.get(row).len()).sum();
-        // What is written again must be within the same bounds.
-        let is_told = rows.raw_bytes(bytes) == Some(self.block.head.raw_bytes);
-        if is_told { Ok(CutRows { rows, lines }) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
+        rows.check_raw_bytes(bytes, self.block.head.raw_bytes)?;
+        Ok(CutRows { rows, lines })
+    }
+
+    /// What [`Rows::digest`] makes of its records. Each line is hashed as it is rebuilt, and is not checked for UTF-8: an equal digest
+    /// proves that.
+    pub fn digest(&self) -> Result<u128, BlockError> {
+        let (rows, text) = (self.rows(Projection { lines: false, metadata: true })?, Text::of_lines(&self.block)?);
+        let (mut lines, mut bytes) = (text.all_lines()?, 0);
+        let digest = digest(&rows, |row, out| {
+            let start = out.len();
+            lines.write(row, true, out)?;
+            bytes += out.len() - start;
+            if bytes <= BLOCK_INFLATED_BYTES_MAX { Ok(()) } else { Err(BlockError::Malformed { part: "lines" }) }
+        })?;
+        rows.check_raw_bytes(bytes, self.block.head.raw_bytes)?;
+        Ok(digest)
     }
 
     /// Decodes its records, in the order of stream, time and offset; verifies the checksum of everything it reads.

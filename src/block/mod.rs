@@ -4,6 +4,7 @@
 
 mod classes;
 mod column;
+mod digest;
 mod error;
 mod fields;
 mod frame;

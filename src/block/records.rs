@@ -304,10 +304,10 @@ impl Records {
     pub fn into_rows(self, projection: Projection) -> Result<Rows, BlockError> {
         let told = self.block.head.raw_bytes;
         let rows = self.take_rows(projection)?;
-        // What is written again must be within the same bounds.
-        let is_told =
-            rows.lines.as_ref().and_then(|(_, lines)| rows.raw_bytes(lines.len())).is_none_or(|raw| raw == told);
-        if is_told { Ok(rows) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
+        if let Some((_, lines)) = &rows.lines {
+            rows.check_raw_bytes(lines.len(), told)?;
+        }
+        Ok(rows)
     }
 
     fn take_rows(mut self, projection: Projection) -> Result<Rows, BlockError> {

@@ -1,13 +1,13 @@
 //! Decoded records as columns, the same from a batch and from a sealed block. It does not know which it came from.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 pub use crate::record::{Stream, Summary};
 
-use xxhash_rust::xxh3::xxh3_128;
-
+use super::BlockError;
+use super::digest::digest;
 use crate::label::Labels;
-use crate::record::put_text;
 
 /// Which columns to decode beside streams, offsets and timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,11 +147,13 @@ impl Rows {
         self.metadata(row).map(|(name, value)| (name.as_bytes(), value.as_bytes()))
     }
 
-    /// What the metadata and so many bytes of lines take, raw, where the metadata is there.
-    pub(super) fn raw_bytes(&self, lines: usize) -> Option<u64> {
-        let metadata = self.metadata.as_ref()?;
+    /// Holds the metadata and so many bytes of lines to the raw bytes that a header tells: what is written again must be within the
+    /// same bounds. Without the metadata nothing can be said.
+    pub(super) fn check_raw_bytes(&self, lines: usize, told: u64) -> Result<(), BlockError> {
+        let Some(metadata) = &self.metadata else { return Ok(()) };
         let names = metadata.fields.iter().map(|(name, _)| metadata.names[*name as usize].len()).sum::<usize>();
-        Some((lines + names + metadata.values.len()) as u64)
+        let is_told = (lines + names + metadata.values.len()) as u64 == told;
+        if is_told { Ok(()) } else { Err(BlockError::Malformed { part: "raw bytes" }) }
     }
 
     /// Only these rows, in this order.
@@ -174,48 +176,18 @@ impl Rows {
         }
     }
 
-    /// The wrapping sum over the rows of xxh3-128 of: xxh3-128 of the stream's stored form, u64 offset, i64
-    /// timestamp, u32 length and bytes of the line, and of each metadata field u32 length and bytes of name and
-    /// value; little-endian. It does not depend on the order of rows.
+    /// What proves them, whatever their order: `digest.rs` says how it is made.
     ///
     /// # Panics
     /// Where lines or metadata were not in the projection.
     pub fn digest(&self) -> u128 {
-        let mut bytes = Vec::new();
-        let streams: Vec<u128> = self
-            .streams
-            .iter()
-            .map(|stream| {
-                bytes.clear();
-                stream.encode_to(&mut bytes);
-                xxh3_128(&bytes)
-            })
-            .collect();
-        let (mut sum, mut ends) = (0_u128, Vec::new());
-        for first in (0..self.len()).step_by(HASHED_TOGETHER) {
-            bytes.clear();
-            for row in first..self.len().min(first + HASHED_TOGETHER) {
-                bytes.extend_from_slice(&streams[self.stream[row] as usize].to_le_bytes());
-                bytes.extend_from_slice(&self.offset[row].to_le_bytes());
-                bytes.extend_from_slice(&self.timestamp[row].to_le_bytes());
-                put_text(&mut bytes, self.line(row));
-                for (name, value) in self.metadata(row) {
-                    put_text(&mut bytes, name);
-                    put_text(&mut bytes, value);
-                }
-                ends.push(bytes.len());
-            }
-            let mut start = 0;
-            for end in ends.drain(..) {
-                sum = sum.wrapping_add(xxh3_128(&bytes[std::mem::replace(&mut start, end)..end]));
-            }
-        }
-        sum
+        let Ok(digest) = digest::<Infallible>(self, |row, out| {
+            out.extend_from_slice(self.line(row).as_bytes());
+            Ok(())
+        });
+        digest
     }
 }
-
-/// Rows that are written out before they are hashed. A processor stalls on bytes that it has just stored in pieces.
-const HASHED_TOGETHER: usize = 32;
 
 fn end(len: usize) -> u32 {
     u32::try_from(len).expect("bounded by BLOCK_INFLATED_BYTES_MAX")

@@ -1,12 +1,13 @@
 use bytes::Bytes;
 use proptest::prelude::*;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::l0::{self, L0};
 use super::l1::{self, L1};
 use super::picked::Picked;
 use super::rows::{Projection, Rows, Stream};
 use crate::label::Labels;
-use crate::record::{Record, StreamRecords, Text};
+use crate::record::{Record, StreamRecords, Text, put_text};
 
 fn text() -> impl Strategy<Value = String> {
     prop_oneof![
@@ -104,8 +105,28 @@ fn flipped(bytes: &Bytes, bit: usize) -> Bytes {
     damaged.into()
 }
 
+/// The digest of one record, as `digest.rs` describes it.
+fn plain_digest((tenant, labels, offset, record): &Flat) -> u128 {
+    let mut stream = Vec::new();
+    Stream { tenant: tenant.as_str().into(), labels: labels.clone() }.encode_to(&mut stream);
+    let mut bytes =
+        [&xxh3_128(&stream).to_le_bytes()[..], &offset.to_le_bytes(), &record.timestamp.to_le_bytes()].concat();
+    let fields = record.metadata.iter().flat_map(|(name, value)| [name, value]);
+    [&record.line].into_iter().chain(fields).for_each(|text| put_text(&mut bytes, text.as_str()));
+    xxh3_128(&bytes)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
+
+    #[test]
+    fn a_batch_and_a_sealed_block_have_the_digest_of_their_records(streams in streams()) {
+        let records = flat(&streams, 9);
+        let plain = records.iter().map(plain_digest).fold(0, u128::wrapping_add);
+        let batch = L0::open(l0::Encoder::new().encode("acme", &streams)).unwrap();
+        prop_assert_eq!(batch.rows(9, Projection::ALL).unwrap().digest(), plain);
+        prop_assert_eq!(L1::open(seal(records).1).unwrap().digest(), Ok(plain));
+    }
 
     #[test]
     fn a_batch_decodes_to_what_was_sent_in_its_order(streams in streams()) {

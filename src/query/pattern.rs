@@ -46,7 +46,9 @@ fn hir(pattern: &str, syntax: syntax::Config) -> Result<Hir, QueryError> {
 }
 
 fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
+    // Each shard compiles for itself. A full automaton takes longer to build than the lazy one loses.
     let config = Regex::config()
+        .dfa(false)
         .nfa_size_limit(Some(REGEX_BYTES_MAX))
         .onepass_size_limit(Some(REGEX_BYTES_MAX))
         .hybrid_cache_capacity(REGEX_BYTES_MAX);
@@ -366,13 +368,17 @@ impl LineFilters {
         Ok(compiled)
     }
 
-    fn add(&mut self, pattern: LinePattern) {
+    fn add(&mut self, mut pattern: LinePattern) {
         let text = pattern.text.as_ref().map(memmem::Finder::needle);
         let mut others = pattern.required();
         others.retain(|other| !other.is_empty() && text != Some(other));
         // The longest text goes first: most blocks lack it, and short ones take longer to find.
         let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
         self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
+        // Rows that reach the pattern then hold its text. To find it again helps only where what is near it decides.
+        if !others.is_empty() && pattern.reach().is_none() {
+            pattern.text = None;
+        }
         self.others.push(pattern);
     }
 

@@ -172,7 +172,8 @@ impl SealJob {
     pub fn digest(&self) -> Result<u128, ShardError> {
         let mut applied = Digest::default();
         for batch in self.batches.iter() {
-            applied.add(&batch.rows(Projection::ALL).map_err(|source| self.damaged(batch.base(), source))?);
+            let rows = batch.rows(Projection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
+            applied.add(rows.digest(), rows.len() as u64);
         }
         Ok(applied.sum)
     }
@@ -232,7 +233,7 @@ impl SealJob {
         for (batch, start) in self.batches.iter().zip(&sorted.starts) {
             let rows = batch.rows(Projection::ALL).map_err(|source| self.damaged(batch.base(), source))?;
             if let Some(applied) = &mut applied {
-                applied.add(&rows);
+                applied.add(rows.digest(), rows.len() as u64);
             }
             let ranked = &sorted.ranked[*start..*start + rows.len()];
             if ranked.iter().all(|at| set.contains(at)) {
@@ -254,7 +255,7 @@ impl SealJob {
 pub(super) fn prove(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result<SealedBlock, ShardError> {
     let unreadable = |source| ShardError::Unreadable { shard, source };
     let block = L1::open(bytes.clone()).map_err(unreadable)?;
-    sealed.add(&block.rows(Projection::ALL).map_err(unreadable)?);
+    sealed.add(block.digest().map_err(unreadable)?, block.summary().rows);
     Ok(SealedBlock { bytes, summary: block.summary(), streams: block.streams().to_vec() })
 }
 
@@ -303,9 +304,9 @@ pub(super) struct Digest {
 }
 
 impl Digest {
-    pub(super) fn add(&mut self, rows: &Rows) {
-        self.sum = self.sum.wrapping_add(rows.digest());
-        self.rows += rows.len() as u64;
+    fn add(&mut self, sum: u128, rows: u64) {
+        self.sum = self.sum.wrapping_add(sum);
+        self.rows += rows;
     }
 }
 

@@ -167,6 +167,10 @@ pub(super) fn run(pen: &mut Pen, note: &mut Note) -> Outcome {
     if kind == "good" && read.as_ref().map(Rows::len) != Ok(sent.len()) {
         return Err(format!("a good block of {} records is read as {read:?}", sent.len()));
     }
+    let digest = block.digest();
+    if read.as_ref().is_ok_and(|rows| digest != Ok(rows.digest())) {
+        return Err(format!("its digest is {digest:?}, and not that of its rows"));
+    }
     // Half of them are written again as a merge does it.
     let cut = block.cut_rows().ok().filter(|_| pen.one_in(2));
     read.map_or(Ok(false), |rows| again(&rows, cut.as_ref()).map(|()| true))

@@ -125,7 +125,7 @@ impl Text {
         holds: bool,
         rows: &mut Picked,
     ) -> Result<(), BlockError> {
-        let held = if rows.len() <= FEW_ROWS { self.unknown() } else { self.held(sought, None, rows)? };
+        let held = if rows.len() <= FEW_ROWS { self.unknown(rows)? } else { self.held(sought, None, rows)? };
         self.keep(rows, &held, holds, |line| sought.is_in(line))
     }
 
@@ -137,7 +137,7 @@ impl Text {
         let text = judge.text().filter(|_| rows.len() > FEW_ROWS);
         let sought = text.and_then(|text| Some((text, Sought::new(vec![text.needle().to_vec()])?)));
         let Some((text, sought)) = sought else {
-            return self.keep(rows, &self.judged(judge, self.unknown()), true, |line| judge.line(line));
+            return self.keep(rows, &self.judged(judge, self.unknown(rows)?), true, |line| judge.line(line));
         };
         let verdict = |value: &[u8]| {
             let is_inside = |reach: usize| {
@@ -165,8 +165,10 @@ impl Text {
         held
     }
 
-    fn unknown(&self) -> Vec<Held> {
-        vec![Held { how: How::Perhaps, ..Held::default() }; self.templates.len() + 1]
+    /// Nothing is known of the lines of some rows. Templates that none of them has are left out.
+    fn unknown(&self, rows: &Picked) -> Result<Vec<Held>, BlockError> {
+        let held = |is_asked| Held { how: if is_asked { How::Perhaps } else { How::Marked }, ..Held::default() };
+        Ok(self.kinds_among(rows)?.into_iter().map(held).collect())
     }
 
     /// Whether nothing that varies is in reach of the text of a judge where a template holds it: what is constant there does not
@@ -266,8 +268,8 @@ impl Text {
                     break;
                 }
                 line.clear();
-                lines.are_many = are_many && held[kinds.of(rows.start + at)].how == How::Perhaps;
-                failed = lines.write(rows.start + at, &mut line).err();
+                let are_many = are_many && held[kinds.of(rows.start + at)].how == How::Perhaps;
+                failed = lines.write(rows.start + at, are_many, &mut line).err();
                 rebuilt += line.len();
                 // What is stored of lines says little of how long they are.
                 if rebuilt > BLOCK_INFLATED_BYTES_MAX {

@@ -139,19 +139,26 @@ impl Text {
     /// Its lines, to be rebuilt one by one.
     pub(in super::super) fn lines(&self) -> Result<Lines<'_>, BlockError> {
         let open = self.templates.iter().map(|_| None).collect();
-        Ok(Lines { text: self, kinds: self.kinds()?, open, pool: Vec::new(), are_many: false })
+        Ok(Lines { text: self, kinds: self.kinds()?, open, pool: Vec::new() })
+    }
+
+    /// The same for one who rebuilds them all.
+    pub(in super::super) fn all_lines(&self) -> Result<Lines<'_>, BlockError> {
+        self.values.read_texts()?;
+        self.lines()
     }
 
     /// The lines of some rows one after the other, and the end of each.
     pub(in super::super) fn read(&self, rows: &Picked) -> Result<(Vec<u32>, String), BlockError> {
         let malformed = || malformed("lines");
-        let (mut lines, mut out, mut ends) = (self.lines()?, Vec::new(), Vec::with_capacity(rows.len()));
-        lines.are_many = rows.len() * FEW_VALUES >= self.rows as usize;
+        let are_many = rows.len() * FEW_VALUES >= self.rows as usize;
+        let mut lines = if rows.len() == self.rows as usize { self.all_lines()? } else { self.lines()? };
+        let (mut out, mut ends) = (Vec::new(), Vec::with_capacity(rows.len()));
         if rows.len() == self.block.head.rows as usize {
             out.reserve(self.block.head.raw_bytes.min(2 * BLOCK_RAW_BYTES as u64) as usize + SLACK);
         }
         for row in rows.iter() {
-            lines.write(row, &mut out)?;
+            lines.write(row, are_many, &mut out)?;
             let end = u32::try_from(out.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
             ends.push(end.ok_or_else(malformed)?);
         }
@@ -168,8 +175,6 @@ pub(in super::super) struct Lines<'a> {
     open: Vec<Option<Box<Open<'a>>>>,
     /// The long values of the unpacked templates.
     pool: Vec<u8>,
-    /// Whether many lines of the next template are known to be asked for.
-    pub(super) are_many: bool,
 }
 
 /// A template of which lines were asked for.
@@ -186,9 +191,9 @@ enum Open<'a> {
 }
 
 impl Lines<'_> {
-    /// Appends the line of a row.
+    /// Appends the line of a row. `are_many`: many lines of its template are going to be asked for.
     #[inline]
-    pub(in super::super) fn write(&mut self, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
+    pub(in super::super) fn write(&mut self, row: usize, are_many: bool, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let (text, at) = (self.text, self.kinds.rank(row));
         let Some(number) = self.kinds.of(row).checked_sub(1) else {
             out.extend_from_slice(text.raw_line(at)?);
@@ -198,7 +203,7 @@ impl Lines<'_> {
         let mut unpack = || Unpacked::new(text, template, &mut self.pool).map(Open::Many);
         let open = match &mut self.open[number] {
             Some(open) if !matches!(**open, Open::Few { left: 0, .. }) => open,
-            open @ None if !self.are_many => open.insert(Box::new(open_template(text, template)?)),
+            open @ None if !are_many => open.insert(Box::new(open_template(text, template)?)),
             open => open.insert(Box::new(unpack()?)),
         };
         match &mut **open {

@@ -106,6 +106,7 @@ enum OfKind {
 impl CutLines {
     pub(in super::super) fn new(text: &Text) -> Result<Self, BlockError> {
         let (kinds, mut pool, mut cutter, mut bytes) = (text.kinds()?.clone(), Vec::new(), Cutter::default(), 0);
+        text.values.read_texts()?;
         let raw = (0..text.raw_rows).map(|rank| text.raw_line(rank).map(Vec::from));
         let mut lines = vec![OfKind::Whole(raw.collect::<Result<_, _>>()?)];
         for template in &text.templates {

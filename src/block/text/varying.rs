@@ -160,7 +160,7 @@ impl Text {
                     }
                     Alike::Told(_) | Alike::Not => {
                         line.clear();
-                        lines.write(at, &mut line)?;
+                        lines.write(at, false, &mut line)?;
                         ask(&line)?
                     }
                 };

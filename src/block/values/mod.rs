@@ -134,14 +134,14 @@ impl SingleTexts<'_> {
         if let (TextsIn::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
             let text = stored.lines(columns)?;
             stored.asked.set(stored.asked.get() + 1);
-            if stored.asked.get() * FEW_TEXTS < text.rows() as usize {
+            if stored.asked.get() * FEW_VALUES < text.rows() as usize {
                 if number >= text.rows() as usize {
                     return Err(malformed());
                 }
                 let mut lines = lines.borrow_mut();
                 return match &mut *lines {
-                    Some(lines) => lines.write(number, out),
-                    lines => lines.insert(text.lines()?).write(number, out),
+                    Some(lines) => lines.write(number, false, out),
+                    lines => lines.insert(text.lines()?).write(number, false, out),
                 };
             }
         }
@@ -149,9 +149,6 @@ impl SingleTexts<'_> {
         Ok(())
     }
 }
-
-/// Once so great a part of all texts was asked for one by one, all are read.
-const FEW_TEXTS: usize = 64;
 
 /// One of the columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -204,6 +201,11 @@ impl Stored {
 
     fn single_texts(&self) -> SingleTexts<'_> {
         SingleTexts { stored: self, lines: RefCell::new(None) }
+    }
+
+    /// Reads all texts now, for one who is going to ask for them all.
+    pub(super) fn read_texts(&self) -> Result<(), BlockError> {
+        self.texts().map(drop)
     }
 
     /// All texts.

@@ -1,0 +1,87 @@
+//! The digest of records, by which segments are proven. Manifests store it, so it never changes.
+//!
+//! It is the wrapping sum over the records of the xxh3-128 of these bytes, little-endian. So it does not depend on their order.
+//!
+//! ```text
+//! u128 xxh3-128 of the stream's stored form, u64 offset, i64 timestamp
+//! u32 length and bytes of the line
+//! per metadata field: u32 length and bytes of its name, then of its value
+//! ```
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::rows::Rows;
+use super::values::SLACK;
+use crate::record::put_text;
+
+/// Rows that are written out before they are hashed. A processor stalls on bytes that it has just stored in pieces.
+const HASHED_TOGETHER: usize = 32;
+
+/// The digest of rows that have their metadata. `line` appends the line of a row, so no line has to be kept.
+pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -> Result<(), E>) -> Result<u128, E> {
+    let metadata = rows.metadata.as_ref().expect("metadata is in the projection");
+    let mut bytes = Vec::new();
+    let streams = rows.streams.iter().map(|stream| {
+        bytes.clear();
+        stream.encode_to(&mut bytes);
+        xxh3_128(&bytes)
+    });
+    let streams: Vec<u128> = streams.collect();
+    let names: Vec<(Vec<u8>, usize)> = metadata.names.iter().map(|name| padded(name)).collect();
+    let (mut sum, mut ends, mut field, mut value) = (0_u128, Vec::new(), 0, 0);
+    for first in (0..rows.len()).step_by(HASHED_TOGETHER) {
+        bytes.clear();
+        for row in first..rows.len().min(first + HASHED_TOGETHER) {
+            let mut fixed = [0; 36];
+            fixed[..16].copy_from_slice(&streams[rows.stream[row] as usize].to_le_bytes());
+            fixed[16..24].copy_from_slice(&rows.offset[row].to_le_bytes());
+            fixed[24..32].copy_from_slice(&rows.timestamp[row].to_le_bytes());
+            bytes.extend_from_slice(&fixed);
+            let start = bytes.len();
+            line(row, &mut bytes)?;
+            let len = (bytes.len() - start) as u32;
+            bytes[start - 4..start].copy_from_slice(&len.to_le_bytes());
+            let last = metadata.ends.get(row).map_or(0, |end| *end as usize);
+            for (name, end) in &metadata.fields[std::mem::replace(&mut field, last)..last] {
+                let ((name, name_len), start) = (&names[*name as usize], std::mem::replace(&mut value, *end));
+                append(name, *name_len, &mut bytes);
+                bytes.extend_from_slice(&(end - start).to_le_bytes());
+                append(&metadata.values.as_bytes()[start as usize..], (end - start) as usize, &mut bytes);
+            }
+            ends.push(bytes.len());
+        }
+        let mut start = 0;
+        for end in ends.drain(..) {
+            sum = sum.wrapping_add(xxh3_128(&bytes[std::mem::replace(&mut start, end)..end]));
+        }
+    }
+    Ok(sum)
+}
+
+/// A name as it is hashed, filled up for [`append`], and how many of these bytes count.
+fn padded(name: &str) -> (Vec<u8>, usize) {
+    let mut bytes = Vec::new();
+    put_text(&mut bytes, name);
+    let len = bytes.len();
+    bytes.resize(len.max(SLACK), 0);
+    (bytes, len)
+}
+
+/// Appends the first `len` bytes of `text`. A copy of a fixed size needs no call.
+#[inline(always)]
+fn append(text: &[u8], len: usize, out: &mut Vec<u8>) {
+    match text.first_chunk::<SLACK>() {
+        Some(more) if len <= SLACK => {
+            let end = out.len() + len;
+            out.extend_from_slice(more);
+            out.truncate(end);
+        }
+        Some(_) | None => append_long(&text[..len], out),
+    }
+}
+
+/// Kept apart, or the compiler makes one call of both copies.
+#[inline(never)]
+fn append_long(text: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(text);
+}
