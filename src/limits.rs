@@ -104,7 +104,7 @@ pub const BATCH_ROWS_MAX: usize = 32_768;
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(3);
 /// How far off those of the other nodes a clock is when operators are told.
 pub const CLOCK_TROUBLE: Duration = Duration::from_secs(10);
-/// How far a leader's clock may take shard time past the median of the connected nodes' clocks.
+/// How far a leader's clock may take shard time past the median of the nodes' clocks.
 pub const SHARD_TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// Idempotency keys a shard remembers, oldest out first.
 pub const KEYS_PER_SHARD_MAX: usize = MIB;

@@ -49,8 +49,8 @@ pub const TAIL_PING: Duration = Duration::from_secs(15);
 pub const QUERIERS: usize = 2;
 /// Shards that one query reads at once: it bounds the parts in memory.
 pub const QUERY_FANOUT_MAX: usize = 8;
-/// Time for which a scan reads blocks before it lets others on its worker thread: a few of the slowest, and all blocks of most
-/// searches, which then cost a shard one turn.
+/// Time for which a scan reads blocks before it lets other queries on its worker thread: a few of the slowest, and all blocks of
+/// most searches, which then cost a shard one turn.
 pub const SCAN_TURN: Duration = Duration::from_millis(4);
 /// How long a scan at least works on the records of one block before it pauses within it: to go on, it reads the block again.
 pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);

@@ -1,6 +1,6 @@
 //! Merging: what sealed segments become that follow one on the other. Their blocks are in the order of stream, time and
 //! offset already, so the records of all come in that order by always taking the least; of each segment one block is in
-//! memory. Its lines go on as templates and values, and are not cut again.
+//! memory. Its lines go on as templates and values. Those without a template, and those that an older build cut otherwise, are cut again.
 //! What comes out is proven by decoding: its records must add up to the digests that the manifest names.
 //! It does not know files: blocks come from the caller and go to it, one by one.
 

@@ -86,6 +86,11 @@ impl Text {
         self.rows
     }
 
+    /// How many templates there are.
+    pub(in super::super) fn templates(&self) -> usize {
+        self.templates.len()
+    }
+
     /// Where the values of every variable lie, in the order of the templates.
     pub(super) fn shapes(&self) -> Result<&Shapes, BlockError> {
         let counts = self.templates.iter().map(|template| (template.variables, template.rows));

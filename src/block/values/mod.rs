@@ -132,13 +132,13 @@ impl SingleTexts<'_> {
     fn write(&self, number: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Self { stored, lines } = self;
         if let (TextsIn::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
-            let text = stored.lines(columns)?;
-            stored.asked.set(stored.asked.get() + 1);
+            let (text, mut lines) = (stored.lines(columns)?, lines.borrow_mut());
+            let opening = if lines.is_none() { text.templates() / TEMPLATES_A_TEXT } else { 0 };
+            stored.asked.set(stored.asked.get() + 1 + opening);
             if stored.asked.get() * FEW_VALUES < text.rows() as usize {
                 if number >= text.rows() as usize {
                     return Err(malformed());
                 }
-                let mut lines = lines.borrow_mut();
                 return match &mut *lines {
                     Some(lines) => lines.write(number, false, out),
                     lines => lines.insert(text.lines()?).write(number, false, out),
@@ -149,6 +149,10 @@ impl SingleTexts<'_> {
         Ok(())
     }
 }
+
+/// Each variable opens the texts for itself, with a place for every template. So many places count as one text that is asked for.
+/// That bounds their memory where both variables and templates are many.
+const TEMPLATES_A_TEXT: usize = 128;
 
 /// One of the columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
