@@ -1,153 +1,130 @@
-//! What is promised to those who run a released build: this one opens whole what that one stored, and a cluster of it is upgraded node
-//! by node under load, and back, with nothing written that a node of the build before misreads.
+//! Compatibility with released builds. This build opens what they stored and restores their backups. A cluster of a release is
+//! upgraded node by node under load, and back, and nothing is written that the release misreads.
 //!
-//! `released/` has a folder for each release, by its commit: `folder.tar.zst`, the data folder and settings of a node that was killed;
-//! `expected.ndjson.zst`, its records. The builds themselves are too large to keep here. `MILLPOND_RELEASED` names a folder with the same
-//! folders and `millpond-x86_64.zst` in each; `upgrade.sh` takes a build from where it is.
+//! `released/release.rs` lists the releases and describes their fixtures.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
 
 mod harness;
+#[path = "released/release.rs"]
+mod release;
 
-use std::fs::{self, File, Permissions};
-use std::io::Read;
-use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
+use harness::{Load, Producers, SOON, World, wait_until};
 use hyper::Method;
 use millpond::cluster::Build;
+use millpond::id::Level;
 use millpond_actors::boot::boot_at;
-use millpond_actors::client::http::Client;
+use millpond_actors::client::http::{Answer, Client};
 use millpond_actors::client::observe::is_ready;
 use millpond_actors::clock::Clock;
 use millpond_actors::host::settings;
+use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
 /// How long a request may take while nodes are stopped in an orderly way, one after the other.
 const UNNOTICED: Duration = Duration::from_secs(5);
 /// Streams of one tenant in a shard, at most.
 const STREAMS_MAX: usize = millpond::limits::STREAMS_PER_TENANT_MAX;
+const PUSH: &str = "/loki/api/v1/push";
+const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// The releases in a folder.
-fn releases(folder: &Path) -> Vec<PathBuf> {
-    let found = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let found: Vec<PathBuf> = found.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
-    assert!(!found.is_empty(), "{} has no release", folder.display());
-    found
-}
-
-/// What releases stored.
-fn stored() -> Vec<PathBuf> {
-    releases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released"))
-}
-
-/// Released builds, unpacked into a folder. Where nobody says where they are, there are none to hold to.
-fn builds(folder: &Path) -> Vec<PathBuf> {
-    if let Some(build) = std::env::var_os("MILLPOND_OLD") {
-        return vec![build.into()];
+impl World {
+    async fn json(&self, id: u64, path: &str) -> Value {
+        let response = self.get(id, path).await;
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+        serde_json::from_slice(&response.body).unwrap()
     }
-    let Some(released) = std::env::var_os("MILLPOND_RELEASED") else {
-        println!("neither MILLPOND_OLD nor MILLPOND_RELEASED is set: nothing was upgraded");
-        return Vec::new();
-    };
-    let unpack = |release: PathBuf| {
-        let build = folder.join(release.file_name().unwrap());
-        std::io::copy(&mut unpacked(&release, "millpond-x86_64.zst"), &mut File::create(&build).unwrap()).unwrap();
-        fs::set_permissions(&build, Permissions::from_mode(0o755)).unwrap();
-        build
-    };
-    releases(Path::new(&released)).into_iter().map(unpack).collect()
-}
 
-fn unpacked(release: &Path, name: &str) -> impl Read {
-    zstd::Decoder::new(File::open(release.join(name)).unwrap()).unwrap()
-}
-
-/// A process that ends with the test.
-struct Ends(Child);
-
-impl Drop for Ends {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+    /// The records of node 1, by shard and offset, without those of the audit log.
+    async fn records(&self, shards: u32) -> Vec<Value> {
+        let mut records = Vec::new();
+        for shard in 0..shards {
+            let mut from = 0;
+            loop {
+                let page = self.get(1, &format!("/api/v1/shards/{shard}/records?from={from}&limit=1000")).await;
+                assert_eq!(page.status, 200, "{}", page.text());
+                if page.body.is_empty() {
+                    break;
+                }
+                for line in std::str::from_utf8(&page.body).unwrap().lines() {
+                    let mut record: Value = serde_json::from_str(line).unwrap();
+                    from = record["offset"].as_u64().unwrap() + 1;
+                    record["shard"] = json!(shard);
+                    records.push(record);
+                }
+            }
+        }
+        records.retain(|record| record["tenant"] != "audit");
+        records
     }
 }
 
-/// Unpacks a release's data folder, on ports that are free here. Where its node will listen.
-fn unpack(release: &Path, folder: &Path) -> String {
-    let mut tar = Command::new("tar").args(["xf", "-", "-C"]).arg(folder).stdin(Stdio::piped()).spawn().unwrap();
-    std::io::copy(&mut unpacked(release, "folder.tar.zst"), tar.stdin.as_mut().unwrap()).unwrap();
-    assert!(tar.wait().unwrap().success());
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let (http, peer) = (free(), free());
-    let cluster = fs::read_to_string(folder.join("cluster.toml")).unwrap();
-    let cluster = cluster.replace("127.0.0.1:3999", &http).replace("127.0.0.1:3998", &peer);
-    fs::write(folder.join("cluster.toml"), cluster).unwrap();
-    format!("http://{http}")
+/// What a record holds, wherever it is stored.
+fn content(record: &Value) -> String {
+    json!(["timestamp", "tenant", "labels", "metadata", "line"].map(|key| &record[key])).to_string()
 }
 
-/// Starts a node on the data folder of a release. Its address comes with it.
-fn serve(release: &Path, folder: &Path) -> (Ends, String) {
-    let url = unpack(release, folder);
-    let log = File::create(folder.join("node.log")).unwrap();
-    let mut node = Command::new(MILLPOND);
-    node.current_dir(folder).args(["serve", "--config", "node.toml"]).stdout(log.try_clone().unwrap()).stderr(log);
-    (Ends(node.spawn().unwrap()), url)
-}
-
-/// Every record of a shard, as it is shown by offset.
-async fn records(client: &Client, url: &str, shard: usize) -> Vec<Value> {
-    let mut records: Vec<Value> = Vec::new();
-    loop {
-        let page = format!("{url}/api/v1/shards/{shard}/records?from={}&limit=1000", records.len());
-        let page = client.get(&page).await.unwrap();
-        assert_eq!(page.status, 200, "{}", page.text());
-        let page = std::str::from_utf8(&page.body).unwrap();
-        let before = records.len();
-        records.extend(page.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()));
-        if records.len() == before {
-            return records;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_release_stored_opens_whole() {
+    for release in &RELEASES {
+        let mut world = release.stored();
+        world.switch_to(1, this_build()).await;
+        let (found, expected) = (world.records(2).await, release.expected());
+        assert_eq!(found.len(), expected.len(), "{}", release.commit);
+        for (found, expected) in found.iter().zip(&expected) {
+            assert_eq!((&found["shard"], &found["offset"]), (&expected["shard"], &expected["offset"]));
+            assert_eq!(content(found), content(expected));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_release_stored_opens_whole() {
-    for release in stored() {
-        let mut expected = String::new();
-        unpacked(&release, "expected.ndjson.zst").read_to_string(&mut expected).unwrap();
-        let expected: Vec<Value> = expected.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        let folder = tempfile::tempdir().unwrap();
-        let (_node, url) = serve(&release, folder.path());
-        let client = Client::new(Duration::from_secs(15));
-        let log = || fs::read_to_string(folder.path().join("node.log")).unwrap();
-        wait_until("the node serves", SOON, || async {
-            if is_ready(&client, &url).await { Ok(()) } else { Err(log()) }
-        })
-        .await;
-        let mut found = Vec::new();
-        for shard in 0..2 {
-            for mut record in records(&client, &url, shard).await {
-                record["shard"] = json!(shard);
-                found.push(record);
-            }
-        }
-        assert_eq!(found.len(), expected.len(), "{}", release.display());
+async fn the_backup_of_a_release_is_restored_whole() {
+    for release in &RELEASES {
+        let Some(backed_up) = release.backed_up else { continue };
+        let mut world = World::prepare_single(3);
+        world.start_all().await;
+        release.extract("backup.tar.zst", world.folder.path());
+        let from = format!("file://{}", world.folder.path().join("backup").display());
+        world.run(&["restore", "--from", &from, "--to", &world.url(1)]).await;
+
+        let in_backup = |record: &&Value| {
+            let shard = usize::try_from(record["shard"].as_u64().unwrap()).unwrap();
+            record["offset"].as_u64().unwrap() < backed_up[shard]
+        };
+        let mut expected: Vec<String> = release.expected().iter().filter(in_backup).map(content).collect();
+        let mut found: Vec<String> = world.records(3).await.iter().map(content).collect();
+        assert_eq!(found.len() as u64, backed_up.iter().sum::<u64>(), "{}", release.commit);
+        expected.sort();
+        found.sort();
         for (found, expected) in found.iter().zip(&expected) {
-            for key in ["shard", "offset", "timestamp", "tenant", "labels", "metadata", "line"] {
-                assert_eq!(found[key], expected[key], "{key} of {expected}");
-            }
+            assert_eq!(found, expected);
         }
     }
 }
 
-/// Shortly after the release stored its requests: 2026-12-21 23:30 UTC, in nanoseconds.
-const STORED_AT: i64 = 1_797_895_800 * 1_000_000_000;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
+    for release in RELEASES.iter().filter(|release| release.level >= Level::ACCESS) {
+        let mut world = release.stored();
+        world.switch_to(1, this_build()).await;
+        let tokens = world.json(1, "/api/v1/tokens").await;
+        let grant = |token: &Value| json!(["name", "roles", "tenants", "select", "expires"].map(|key| &token[key]));
+        assert_eq!(
+            tokens.as_array().unwrap().iter().map(grant).collect::<Vec<_>>(),
+            [
+                json!(["hdfs-reader", ["read"], [], "{service_name=\"hdfs\"}", null]),
+                json!(["shipper", ["write"], ["acme"], null, null]),
+            ]
+        );
+        let limits = &world.json(1, "/api/v1/tenants").await["acme"];
+        assert_eq!((&limits["rate_bytes"], &limits["streams"]), (&json!(2_000_000), &json!(500)));
+    }
+}
 
 /// A clock that stands still.
 #[derive(Debug)]
@@ -161,28 +138,24 @@ impl Clock for Stopped {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_a_release_stored_is_known_for_a_day() {
-    for release in stored() {
+    for release in &RELEASES {
         for (later, known) in [(0, true), (2, false)] {
-            let folder = tempfile::tempdir().unwrap();
-            let url = unpack(&release, folder.path());
-            let data = folder.path().join("data").display().to_string();
-            let config = settings::load(Some(&folder.path().join("node.toml")), |node| node.data = Some(data)).unwrap();
-            let now = STORED_AT + later * 86_400 * 1_000_000_000;
+            let world = release.stored();
+            let config = settings::load(Some(&world.folder.path().join("node-1.toml")), |_| {}).unwrap();
+            let now = (release.stored_at + later * 86_400) * 1_000_000_000;
             let running = boot_at(config, Build::default(), Arc::new(Stopped(now))).await.unwrap();
-            let client = Client::new(Duration::from_secs(15));
             wait_until("the node serves", SOON, || async {
-                if is_ready(&client, &url).await { Ok(()) } else { Err("not yet".to_owned()) }
+                if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
             })
             .await;
-            let headers = [("content-type", "application/json"), ("idempotency-key", "release-1")];
-            let push = format!("{url}/loki/api/v1/push");
             // Of so many streams each shard has some.
             let stream =
                 |app: u8| json!({"stream": {"app": app.to_string()}, "values": [[now.to_string(), "another"]]});
             let other = json!({"streams": (0..32).map(stream).collect::<Vec<_>>()}).to_string();
-            let answer = client.request(Method::POST, &push, &headers, other.into()).await.unwrap();
+            let response = world.post_with(1, PUSH, &[JSON, ("idempotency-key", "release-1")], other).await;
             // Another request under a key that is known is refused; it can only be known from the release.
-            assert_eq!(answer.status, if known { 422 } else { 204 }, "{later} days later: {}", answer.text());
+            let expected = if known { 422 } else { 204 };
+            assert_eq!(response.status, expected, "{}, {later} days later: {}", release.commit, response.text());
             running.stop("the test is over").await;
         }
     }
@@ -196,64 +169,120 @@ fn streams(names: impl Iterator<Item = String>) -> String {
 }
 
 impl World {
-    /// Pushes records of streams that are known and of one that is too many, and answers what was said and whether the others are there.
-    async fn push_one_too_many(&self, id: u64, round: u32) -> (String, bool) {
-        let headers = [("content-type", "application/json"), ("x-scope-orgid", "crowd")];
-        let body =
-            streams((0..10).map(|at| format!("a{at}")).chain([format!("new{round}")])).replace("\"x\"", "\"again\"");
-        let said = self.post_with(id, "/loki/api/v1/push", &headers, body).await;
-        assert_eq!(said.status, 400, "{}", said.text());
-        let query = "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D%7C%3D%22again%22";
-        let url = format!("{}{query}", self.url(id));
+    /// Pushes `line` to ten known streams and to one stream too many. Returns the response, and whether the line was stored.
+    async fn push_one_too_many(&self, id: u64, line: &str) -> (String, bool) {
+        let headers = [JSON, ("x-scope-orgid", "crowd")];
+        let names = (0..10).map(|at| format!("a{at}")).chain(["excess".to_owned()]);
+        let response = self.post_with(id, PUSH, &headers, streams(names).replace("\"x\"", &format!("{line:?}"))).await;
+        assert_eq!(response.status, 400, "{}", response.text());
+        let url = format!("{}/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D%7C%3D%22{line}%22", self.url(id));
         let found = self.client.request(Method::GET, &url, &headers, "".into()).await.unwrap();
-        (said.text(), found.text().contains("again"))
+        (response.text(), found.text().contains(line))
     }
+
+    /// Restarts a node with `binary`, and checks that no producer noticed.
+    async fn switch_unnoticed(&mut self, id: u64, binary: &Path, producers: &Producers) {
+        producers.worst();
+        self.switch_to(id, binary).await;
+        producers.all_progress(SOON).await;
+        let worst = producers.worst();
+        assert!(worst.took <= UNNOTICED, "node {id}, {}: {worst:?}", binary.display());
+    }
+
+    /// The level of the cluster. The first release does not report it.
+    async fn level(&self) -> Level {
+        serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take()).unwrap_or(Level::FIRST)
+    }
+}
+
+/// The restarts of a rolling upgrade in which the first node goes back once.
+fn rolling(old: &Path) -> [(u64, &Path); 5] {
+    [(3, this_build()), (3, old), (3, this_build()), (1, this_build()), (2, this_build())]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_uses_what_is_new_only_then() {
-    let unpacked = tempfile::tempdir().unwrap();
-    for old in builds(unpacked.path()) {
-        let mut world = World::prepare_shards(3, 1, "", "");
-        (1..=3).for_each(|id| world.cluster.node(id).executable.clone_from(&old));
-        world.start_all().await;
+    for old in old_binaries() {
+        let mut world = World::start_with(&old, |plan| plan.shards = 1).await;
         let producers = Producers::start(&world.cluster, Load::light());
         producers.all_progress(SOON).await;
-        let headers = [("content-type", "application/json"), ("x-scope-orgid", "crowd")];
+        let level = world.level().await;
         let crowd = streams((0..STREAMS_MAX).map(|at| format!("a{at}")));
-        assert_eq!(world.post_with(1, "/loki/api/v1/push", &headers, crowd).await.status, 204);
-        // The first one goes back once.
-        for (id, build) in [
-            (3, MILLPOND.as_ref()),
-            (3, old.as_path()),
-            (3, MILLPOND.as_ref()),
-            (1, MILLPOND.as_ref()),
-            (2, MILLPOND.as_ref()),
-        ] {
-            producers.worst();
-            let node = world.cluster.node(id);
-            let status = node.terminate(SOON).await.unwrap();
-            assert!(status.success(), "{status}: {}", node.log_tail());
-            node.executable = build.to_owned();
-            world.start_node(id).await;
-            producers.all_progress(SOON).await;
-            let worst = producers.worst();
-            assert!(worst.took <= UNNOTICED, "{worst:?}");
-            let (said, stored) = world.push_one_too_many(id, 1).await;
-            assert!(!stored, "a node of the release would not know what was left out: {said}");
+        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "crowd")], crowd).await.status, 204);
+        for (step, (id, binary)) in rolling(&old).into_iter().enumerate() {
+            world.switch_unnoticed(id, binary, &producers).await;
+            // Below that level a node of the release would not know which records were left out.
+            let (response, stored) = world.push_one_too_many(id, &format!("step{step}")).await;
+            assert_eq!(stored, level >= Level::PARTS, "level {level}, step {step}: {response}");
         }
+        assert_eq!(world.level().await, level);
         let at = ["--node", &world.url(1)];
         let list = world.run(&[&["node", "list"], &at[..]].concat()).await;
-        assert!(list.contains("level 1 of 3: run `millpond upgrade finish`"), "{list}");
+        let advice = format!("level {level} of {}: run `millpond upgrade finish`", Level::NEWEST);
+        assert_eq!(list.contains(&advice), level < Level::NEWEST, "{list}");
         world.run(&[&["upgrade", "finish"], &at[..]].concat()).await;
         wait_until("a part is stored once the upgrade is finished", SOON, || async {
-            let (said, stored) = world.push_one_too_many(3, 2).await;
-            if stored && said.contains("{app=\"new2\"") { Ok(()) } else { Err(said) }
+            let (response, stored) = world.push_one_too_many(3, "finished").await;
+            if stored && response.contains("{app=\"excess\"") { Ok(()) } else { Err(response) }
         })
         .await;
         let produced = producers.stop().await;
         world.verify(&produced).await;
     }
+}
+
+impl World {
+    /// Creates a token through node 1, and returns its secret.
+    async fn create_token(&self, request: Value) -> String {
+        let response = self.post_with(1, "/api/v1/tokens", &[JSON], request.to_string()).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        serde_json::from_slice::<Value>(&response.body).unwrap()["token"].as_str().unwrap().to_owned()
+    }
+
+    /// Sends a request with a token: a POST if there is a body, otherwise a GET.
+    async fn with_token(&self, id: u64, token: &str, path: &str, body: String) -> Answer {
+        let client = Client::with(Duration::from_secs(15), self.cluster.credentials_of(token).unwrap());
+        let method = if body.is_empty() { Method::GET } else { Method::POST };
+        client.request(method, &format!("{}{path}", self.url(id)), &[JSON], body.into()).await.unwrap()
+    }
+}
+
+/// The fixtures hold only the hashes of their tokens, so the released binary creates these.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_an_upgrade() {
+    const SEARCH: &str = "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D";
+    let Some(old) = Release::of("08dfb7d").binary() else { return };
+    let mut world = World::start_with(&old, |plan| (plan.shards, plan.secure) = (1, true)).await;
+    let writer = world.create_token(json!({"name": "writer", "roles": ["write"], "tenants": ["acme"]})).await;
+    let reader = json!({"name": "reader", "roles": ["read"], "tenants": ["acme"], "select": "{app=~\"shown.*\"}"});
+    let reader = world.create_token(reader).await;
+    let revoked = world.create_token(json!({"name": "revoked", "roles": ["read"]})).await;
+    assert!(world.post_with(1, "/api/v1/tokens/revoked/revoke", &[JSON], "{}").await.status.is_success());
+
+    let check = async |world: &World, id: u64, step: &str| {
+        let push = streams([format!("shown-{step}"), format!("hidden-{step}")].into_iter());
+        // A node is ready before it has applied the newest commands of the metadata group.
+        wait_until("the tokens are accepted or refused as before", SOON, || async {
+            let stored = world.with_token(id, &writer, PUSH, push.clone()).await;
+            let found = world.with_token(id, &reader, SEARCH, String::new()).await.text();
+            assert!(!found.contains("hidden"), "{found}");
+            let refused = world.with_token(id, &revoked, SEARCH, String::new()).await.status;
+            let holds = stored.status == 204 && found.contains(&format!("shown-{step}")) && refused == 401;
+            if holds { Ok(()) } else { Err(format!("{}; {found}; the revoked token: {refused}", stored.text())) }
+        })
+        .await;
+        assert_eq!(world.with_token(id, &reader, PUSH, push).await.status, 403);
+    };
+    for (step, (id, binary)) in rolling(&old).into_iter().enumerate() {
+        world.switch_to(id, binary).await;
+        check(&world, id, &step.to_string()).await;
+    }
+    wait_until("the upgrade is finished", SOON, || async {
+        let finished = world.post_with(1, "/api/v1/upgrade/finish", &[JSON], "{}").await;
+        if finished.status.is_success() { Ok(()) } else { Err(finished.text()) }
+    })
+    .await;
+    check(&world, 1, "finished").await;
 }
 
 /// The table of a node that speaks TLS so, and whether it asks who is there.
@@ -265,53 +294,42 @@ fn speaking(mode: &str, asks: bool) -> String {
 }
 
 impl World {
-    /// Starts every node anew, one after the other, with this build and these settings. No request may notice.
+    /// Restarts every node, one after the other, with this build and these settings. No request may notice.
     async fn restart_with(&mut self, settings: &str, producers: &Producers) {
         self.cluster.set_settings(settings).unwrap();
         for id in 1..=3 {
-            producers.worst();
-            let node = self.cluster.node(id);
-            let status = node.terminate(SOON).await.unwrap();
-            assert!(status.success(), "{status}: {}", node.log_tail());
-            node.executable = MILLPOND.into();
-            self.start_node(id).await;
-            producers.all_progress(SOON).await;
-            let worst = producers.worst();
-            assert!(worst.took <= UNNOTICED, "{settings}: {worst:?}");
+            self.switch_unnoticed(id, this_build(), producers).await;
         }
     }
 }
 
+/// Runs for the oldest release only. After `upgrade finish` the steps are the same for every release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_a_release_is_secured_while_it_serves() {
-    let unpacked = tempfile::tempdir().unwrap();
-    for old in builds(unpacked.path()) {
-        let mut world = World::prepare_shards(3, 4, "", "");
-        (1..=3).for_each(|id| world.cluster.node(id).executable.clone_from(&old));
-        world.start_all().await;
-        let producers = Producers::start(&world.cluster, Load::light());
-        producers.all_progress(SOON).await;
-        world.restart_with("", &producers).await;
-        world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
-        let cluster = world.folder.path().join("cluster.toml").display().to_string();
-        world.run(&["certs", "create", "--cluster", &cluster]).await;
-        world.restart_with(&speaking("both", false), &producers).await;
-        let before = producers.stop().await;
-        world.verify(&before).await;
+    let Some(old) = old_binaries().into_iter().next() else { return };
+    let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
+    let producers = Producers::start(&world.cluster, Load::light());
+    producers.all_progress(SOON).await;
+    world.restart_with("", &producers).await;
+    world.run(&["upgrade", "finish", "--node", &world.url(1)]).await;
+    let cluster = world.folder.path().join("cluster.toml").display().to_string();
+    world.run(&["certs", "create", "--cluster", &cluster]).await;
+    world.restart_with(&speaking("both", false), &producers).await;
+    let before = producers.stop().await;
+    world.verify(&before).await;
 
-        // Clients change over while both are spoken.
-        for node in &mut world.cluster.nodes {
-            node.url = node.url.replace("http:", "https:");
-        }
-        world.client = Client::with(Duration::from_secs(15), world.cluster.credentials().unwrap());
-        let producers = Producers::start(&world.cluster, Load::light());
-        producers.all_progress(SOON).await;
-        world.restart_with(&speaking("only", true), &producers).await;
-        producers.stop().await;
-        let plain = Client::new(Duration::from_secs(15));
-        let refused = plain.get(&world.url(1).replace("https:", "http:")).await.unwrap();
-        assert!(refused.text().contains("speaks TLS alone"), "{}", refused.text());
-        let unknown = Client::with(Duration::from_secs(15), world.cluster.credentials_of("nobody").unwrap());
-        assert_eq!(unknown.get(&format!("{}/api/v1/nodes", world.url(1))).await.unwrap().status, 401);
+    // Clients change over while both are spoken.
+    for node in &mut world.cluster.nodes {
+        node.url = node.url.replace("http:", "https:");
     }
+    world.client = Client::with(Duration::from_secs(15), world.cluster.credentials().unwrap());
+    let producers = Producers::start(&world.cluster, Load::light());
+    producers.all_progress(SOON).await;
+    world.restart_with(&speaking("only", true), &producers).await;
+    producers.stop().await;
+    let plain = Client::new(Duration::from_secs(15));
+    let refused = plain.get(&world.url(1).replace("https:", "http:")).await.unwrap();
+    assert!(refused.text().contains("speaks TLS alone"), "{}", refused.text());
+    let unknown = Client::with(Duration::from_secs(15), world.cluster.credentials_of("nobody").unwrap());
+    assert_eq!(unknown.get(&format!("{}/api/v1/nodes", world.url(1))).await.unwrap().status, 401);
 }

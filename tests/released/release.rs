@@ -1,0 +1,163 @@
+//! The list of releases, their fixtures and their binaries, and how a test starts nodes of them.
+//!
+//! Each release has a directory here, named after its commit:
+//!
+//! - `folder.tar.zst`: the data directory and the configuration of a node that was killed.
+//! - `expected.ndjson.zst`: the records of that node.
+//! - `backup.tar.zst`, optional: a backup that the node wrote before it stored its last records.
+//!
+//! The fixtures set no retention and their tokens do not expire, so they do not depend on today's date.
+//!
+//! The binaries are too large for the repository. `MILLPOND_RELEASED` names a directory that has `COMMIT/millpond-x86_64.zst` for each
+//! release. `MILLPOND_OLD` names a single binary instead.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use millpond::id::Level;
+use millpond_actors::client::http::Client;
+use millpond_actors::client::local::{LocalCluster, Plan};
+use millpond_actors::host::settings;
+use serde_json::Value;
+
+use crate::harness::{MILLPOND, SOON, World};
+
+/// A released build, and what its fixtures hold.
+#[derive(Debug)]
+pub struct Release {
+    /// Its commit, which is the name of its directory.
+    pub commit: &'static str,
+    /// The level of a cluster that it forms.
+    pub level: Level,
+    /// A time shortly after it stored a request with the idempotency key `release-1`, in seconds since the Unix epoch.
+    pub stored_at: i64,
+    /// How many records of each shard its backup holds, if it has a backup.
+    pub backed_up: Option<[u64; 2]>,
+}
+
+/// All releases, oldest first.
+pub const RELEASES: [Release; 2] = [
+    Release { commit: "d5d95e2", level: Level::FIRST, stored_at: 1_797_895_800, backed_up: None },
+    Release { commit: "08dfb7d", level: Level::ACCESS, stored_at: 1_798_237_500, backed_up: Some([1_500, 2_500]) },
+];
+
+/// The directory of the fixtures.
+fn fixtures() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released")
+}
+
+fn decompress(path: &Path) -> impl Read + use<> {
+    let file = File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    zstd::Decoder::new(file).unwrap()
+}
+
+impl Release {
+    /// The release of a commit.
+    pub fn of(commit: &str) -> &'static Self {
+        RELEASES.iter().find(|release| release.commit == commit).expect("a commit in `RELEASES`")
+    }
+
+    /// Its binary, or `None` if `MILLPOND_RELEASED` is not set.
+    pub fn binary(&self) -> Option<PathBuf> {
+        // All binaries are written before a test runs any of them.
+        static UNPACKED: OnceLock<Option<PathBuf>> = OnceLock::new();
+        let Some(directory) = UNPACKED.get_or_init(unpack_binaries) else {
+            println!("MILLPOND_RELEASED is not set: {} was not run", self.commit);
+            return None;
+        };
+        Some(directory.join(self.commit))
+    }
+
+    /// The records of its data directory, by shard and offset.
+    pub fn expected(&self) -> Vec<Value> {
+        let lines = BufReader::new(decompress(&fixtures().join(self.commit).join("expected.ndjson.zst"))).lines();
+        lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
+    }
+
+    /// Extracts one of its archives into a directory.
+    pub fn extract(&self, archive: &str, into: &Path) {
+        let mut tar = Command::new("tar").args(["xf", "-", "-C"]).arg(into).stdin(Stdio::piped()).spawn().unwrap();
+        let mut archive = decompress(&fixtures().join(self.commit).join(archive));
+        io::copy(&mut archive, tar.stdin.as_mut().unwrap()).unwrap();
+        assert!(tar.wait().unwrap().success());
+    }
+
+    /// Node 1 with a copy of the release's data directory and configuration, on free ports. It is not running yet:
+    /// [`World::switch_to`] starts it with any build.
+    pub fn stored(&self) -> World {
+        let mut world = World::prepare_single(2);
+        let directory = world.folder.path().to_owned();
+        let free = settings::load(Some(&directory.join("node-1.toml")), |_| {}).unwrap().cluster.nodes.remove(0);
+        self.extract("folder.tar.zst", &directory);
+        let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
+        let cluster = read("cluster.toml").replace("127.0.0.1:3999", &free.http.to_string());
+        fs::write(directory.join("cluster.toml"), cluster.replace("127.0.0.1:3998", &free.peer.to_string())).unwrap();
+        let data = &world.cluster.node(1).data;
+        fs::rename(directory.join("data"), data).unwrap();
+        let node = read("node.toml").replace("\"data\"", &format!("\"{}\"", data.display()));
+        fs::write(directory.join("node-1.toml"), node).unwrap();
+        world
+    }
+}
+
+/// Unpacks the binaries into the build directory, and returns where they are.
+fn unpack_binaries() -> Option<PathBuf> {
+    let released = PathBuf::from(std::env::var_os("MILLPOND_RELEASED")?);
+    for entry in fs::read_dir(&released).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
+        let listed = RELEASES.iter().any(|release| entry.file_name() == release.commit);
+        assert!(listed, "{} is released: add it to `RELEASES`, with its fixtures", entry.path().display());
+    }
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
+    fs::create_dir_all(&directory).unwrap();
+    for release in RELEASES.iter().filter(|release| !directory.join(release.commit).exists()) {
+        let mut file = tempfile::NamedTempFile::new_in(&directory).unwrap();
+        io::copy(&mut decompress(&released.join(release.commit).join("millpond-x86_64.zst")), &mut file).unwrap();
+        fs::set_permissions(file.path(), Permissions::from_mode(0o755)).unwrap();
+        file.into_temp_path().persist(directory.join(release.commit)).unwrap();
+    }
+    Some(directory)
+}
+
+/// The binaries from which clusters are upgraded, oldest first.
+pub fn old_binaries() -> Vec<PathBuf> {
+    match std::env::var_os("MILLPOND_OLD") {
+        Some(binary) => vec![binary.into()],
+        None => RELEASES.iter().filter_map(Release::binary).collect(),
+    }
+}
+
+impl World {
+    /// Starts a new cluster of `binary`, after `adjust` has changed the default plan of three nodes. That binary also creates the
+    /// certificates of a secure plan.
+    pub async fn start_with(binary: &Path, adjust: impl FnOnce(&mut Plan)) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let mut plan = Plan::three(binary.to_owned(), folder.path().to_owned());
+        adjust(&mut plan);
+        let cluster = LocalCluster::prepare(&plan).unwrap();
+        let client = Client::with(Duration::from_secs(15), cluster.credentials().unwrap());
+        let mut world = Self { cluster, client, folder };
+        world.start_all().await;
+        world
+    }
+
+    /// Stops a node cleanly if it is running, starts `binary` on its data directory, and waits until it is ready.
+    pub async fn switch_to(&mut self, id: u64, binary: &Path) {
+        let node = self.cluster.node(id);
+        if node.is_running() {
+            let status = node.terminate(SOON).await.unwrap();
+            assert!(status.success(), "{status}: {}", node.log_tail());
+        }
+        binary.clone_into(&mut node.executable);
+        self.start_node(id).await;
+    }
+}
+
+/// The binary under test.
+pub fn this_build() -> &'static Path {
+    Path::new(MILLPOND)
+}
