@@ -9,6 +9,7 @@ mod damage;
 mod faults;
 mod knobs;
 mod mistakes;
+mod shortage;
 mod story;
 mod upgrade;
 
@@ -25,7 +26,8 @@ pub fn draw(seed: u64, nodes: u64) -> Case {
     knobs.burden = Some(knobs::burden(&mut Dice::new(seed, "burden")));
     knobs.dialects = knobs::dialects(&mut Dice::new(seed, "dialects"), knobs.clients);
     knobs.spoiled_blocks = *Dice::new(seed, "lies").pick(&[0, 50, 500]);
-    let drawn = faults::draw(seed, nodes, &knobs);
+    let shortage = shortage::Shortage::draw(seed, &mut knobs);
+    let drawn = faults::draw(seed, nodes, &knobs, shortage);
     let faults::Drawn { membership, mut operations, busy_ms, faults } = drawn;
     let upgrade = upgrade::draw(seed, nodes + membership.spares, busy_ms);
     let upgrades = !upgrade.is_empty();

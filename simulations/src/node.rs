@@ -9,6 +9,7 @@ use millpond::class::Class;
 use millpond::cluster::{Build, Cluster, Versions};
 use millpond::config::Config;
 use millpond::id::{Level, NodeId, StoreId};
+use millpond::storage::disk::Disk as _;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
 use millpond_actors::boot::{BootError, Handles, Running, Store, start};
@@ -559,7 +560,11 @@ impl Node {
         if log_lost {
             disk.lose("wal/");
         }
+        let is_full = disk.free_bytes().is_ok_and(|free| free < self.wal.reserve_bytes);
         let store = Store::open(&(shared.clone() as _), self.id, self.wal, now, draws)?;
+        if is_full {
+            self.observed.saw("start on a full disk");
+        }
         if log_lost && store.identity.identity.belongs.is_none() {
             // It had not taken part in anything yet.
             self.state().lacking = false;

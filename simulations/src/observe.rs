@@ -21,7 +21,7 @@ use crate::trace::Trace;
 /// Violations told of one run; more say nothing new.
 const VIOLATIONS_MAX: usize = 20;
 /// Rare things that a sweep must have met, each at least once.
-pub const RARE: [&str; 64] = [
+pub const RARE: &[&str] = &[
     "actor down",
     "actor restarted",
     "answer compared at rest",
@@ -76,6 +76,7 @@ pub const RARE: [&str; 64] = [
     "segments not merged",
     "snapshot installed",
     "snapshot left aside",
+    "start on a full disk",
     "store replaced",
     "node went back to the build before",
     "upgrade finished",

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
+use clap::builder::PossibleValuesParser;
 use millpond_simulations::case::Case;
 use millpond_simulations::draw;
+use millpond_simulations::observe::RARE;
 
 use super::{FolderArgs, NodesArgs};
 use crate::children::{ChildrenArgs, Ending, Verdict, processor_time};
@@ -20,11 +22,13 @@ use crate::failure;
 #[command(after_help = r#"Examples:
   millpond-simulations sweep --seeds 0..2000
   millpond-simulations sweep --seeds 0..500 --nodes 5 --jobs 2
+  millpond-simulations sweep --require "disk full"               fails if no seed reaches that
   millpond-simulations replay target/simulations/seed-7.json     a failure, again
 
 Each failed case is left as a plan in a file. The first failures are shown in full at the end, after what all runs
 came to: rare things that were seen, and those that never were, which no oracle can have watched.
-Exit codes: 0 every promise was kept, 1 one was broken or a process died or hung, 2 wrong usage."#)]
+Exit codes: 0 every promise was kept, 1 one was broken, a process died or hung, or a required event was never seen,
+2 wrong usage."#)]
 pub(crate) struct Args {
     /// Seeds to run: `A..B`, B not included, or one number
     #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..100")]
@@ -38,6 +42,9 @@ pub(crate) struct Args {
     /// Failures to show in full, those of the lowest seeds
     #[arg(long, value_name = "N", default_value_t = 3)]
     show: usize,
+    /// Fail unless some seed reaches this rare event; may be given several times
+    #[arg(long, value_name = "EVENT", value_parser = PossibleValuesParser::new(RARE), hide_possible_values = true)]
+    require: Vec<String>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
@@ -76,7 +83,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     for (case, ending) in tally.failures.values().take(args.show) {
         tell!("\n{}", failure::describe(case, ending, &failure::run_again(case)));
     }
-    Ok(if tally.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let unreached = tally.unreached(&args.require);
+    for event in &unreached {
+        tell!(
+            "\nno seed reached `{event}`, which is required: run more seeds, or change the draws so that they reach it"
+        );
+    }
+    Ok(if tally.failures.is_empty() && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// What a sweep took.
@@ -109,6 +122,11 @@ impl Tally {
         } else {
             self.failures.insert(case.seed, (case, ending));
         }
+    }
+
+    /// Those of these events that no run has seen.
+    fn unreached<'a>(&self, events: &'a [String]) -> Vec<&'a String> {
+        events.iter().filter(|event| self.seen.get(*event).is_none_or(|count| *count == 0)).collect()
     }
 
     fn count(&self, verdict: Verdict) -> usize {
@@ -191,5 +209,7 @@ mod tests {
              never seen            credit stalls\n"
         );
         assert_eq!(tally.failures.keys().copied().collect::<Vec<_>>(), [0, 2, 3]);
+        let required = ["credit stalls", "elections", "disk full"].map(str::to_owned);
+        assert_eq!(tally.unreached(&required), ["credit stalls", "disk full"]);
     }
 }

@@ -14,6 +14,7 @@ use millpond::id::NodeId;
 use millpond::limits;
 use millpond::placement::ShardMap;
 
+use super::shortage::Shortage;
 use super::{Dice, damage, mistakes, story};
 use crate::case::{Fault, Knobs, Membership, Planned, Timed};
 
@@ -80,7 +81,7 @@ pub(super) struct Drawn {
 }
 
 /// What happens in a seed, by faults and by operators.
-pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs) -> Drawn {
+pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs, shortage: Option<Shortage>) -> Drawn {
     let mut dice = Dice::new(seed, "faults");
     let busy_ms = dice.between(8_000, 25_000);
     let map = damage::placement(nodes, knobs.shards);
@@ -114,6 +115,7 @@ pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs) -> Drawn {
             faults.extend(plan.blackout(from_ms, busy_ms));
         }
     }
+    faults.extend(shortage.into_iter().flat_map(|shortage| shortage.faults(nodes, from_ms, busy_ms)));
     faults.retain_mut(|timed| {
         let left_ms = busy_ms.saturating_sub(timed.at_ms);
         end_within(&mut timed.fault, left_ms);
