@@ -9,19 +9,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
+use millpond::access::{AUDIT_TENANT, redact};
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, Preset};
+use millpond::protocol::{BodyKind, Encoding, Preset, ProtocolError};
 use serde_json::json;
 
 use crate::env::Env;
 use crate::ingest::{Content, Gate, Verdict};
 use crate::supervision::{Actor, ActorError, Address, Own};
-
-/// Whose records they are.
-pub const TENANT: &str = "audit";
 
 /// What a request did, or why it did nothing, as the answer to it carries it along.
 #[derive(Clone, Debug)]
@@ -42,10 +39,10 @@ impl Asked {
         Self { who: String::new(), from: Some(from), method: "CONNECT".to_owned(), path: protocol.to_owned() }
     }
 
-    /// As the head of a request says.
-    pub fn of(head: &Parts, from: Option<IpAddr>, who: &str) -> Self {
-        let path = head.uri.path().chars().take(limits::AUDIT_PATH_MAX).collect();
-        Self { who: who.to_owned(), from, method: head.method.to_string(), path }
+    /// An HTTP request. The caller has removed from `method` and `path` whatever may be a credential.
+    pub fn of(method: &str, path: &str, from: Option<IpAddr>, who: &str) -> Self {
+        let path = path.chars().take(limits::AUDIT_PATH_MAX).collect();
+        Self { who: redact(who), from, method: method.to_owned(), path }
     }
 }
 
@@ -90,12 +87,12 @@ impl Audit {
 
     /// Somebody was refused, and why.
     pub fn refused(&self, asked: Asked, status: u16, why: &str) {
-        self.tell(Outcome { asked, status, said: why.to_owned() });
+        self.tell(Outcome { asked, status, said: redact(why) });
     }
 
     /// Something was asked for that operators want to know of later.
     pub fn answered(&self, asked: Asked, response: &Response) {
-        let said = response.extensions().get::<Did>().map_or_else(String::new, |did| did.0.to_string());
+        let said = response.extensions().get::<Did>().map_or_else(String::new, |did| redact(&did.0));
         self.tell(Outcome { asked, status: response.status().as_u16(), said });
     }
 
@@ -197,7 +194,7 @@ impl KeeperState {
         let (gate, myself) = (self.arguments.gate.clone(), myself.clone());
         tokio::spawn(async move {
             let content = Content::Sent {
-                tenant: TENANT.into(),
+                tenant: AUDIT_TENANT.into(),
                 kind: BodyKind::Json,
                 encoding: Encoding::Identity,
                 idempotency_key: Some(key),
@@ -205,7 +202,12 @@ impl KeeperState {
                 preset: Preset::default(),
             };
             let landing = gate.submit(content, body, charge).await;
-            let again = matches!(landing.verdict, Verdict::Unavailable(_) | Verdict::TimedOut);
+            let again = matches!(
+                landing.verdict,
+                Verdict::Unavailable(_)
+                    | Verdict::TimedOut
+                    | Verdict::Malformed(ProtocolError::TooFast { .. } | ProtocolError::NoRoom)
+            );
             // A life that ended does not want to know.
             let _ = myself.cast(AuditMessage::Sent(!again));
         });

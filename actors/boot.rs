@@ -302,6 +302,9 @@ impl Handles {
         let now = clock.now();
         let tree = TreeHandle::new(identity, clock, config.node.fault_injection);
         let board = Board::new(node, config.cluster.shards, &tree);
+        if config.node.authentication {
+            board.require_fresh_state();
+        }
         let links = Links::new(node, &tree, &peers_of(config), now);
         Self { tree, board, links, build: Build::default() }
     }

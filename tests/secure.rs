@@ -3,7 +3,13 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
 
+#[path = "secure/audit.rs"]
+mod audit;
+#[path = "secure/escalation.rs"]
+mod escalation;
 mod harness;
+#[path = "secure/revocation.rs"]
+mod revocation;
 
 use std::fs;
 use std::path::Path;
@@ -38,6 +44,11 @@ async fn token(world: &World, request: Value) -> String {
     let (status, text) = ask(world, admin, Method::POST, "/api/v1/tokens", &request.to_string()).await;
     assert_eq!(status, 200, "{text}");
     serde_json::from_str::<Value>(&text).unwrap()["token"].as_str().unwrap().to_owned()
+}
+
+/// Creates a token, and returns the credentials of its holder.
+async fn holder(world: &World, request: Value) -> Credentials {
+    world.cluster.credentials_of(&token(world, request).await).unwrap()
 }
 
 fn push(streams: &[(&str, &str, &str)]) -> String {
@@ -105,6 +116,7 @@ POST operate /api/v1/shards/999/move
 POST operate /api/v1/shards/999/transfer-leader
 POST operate /api/v1/upgrade/finish
 GET operate /api/v1/backup
+POST operate /api/v1/backup
 GET operate /config
 GET operate /api/v1/tenants
 POST admin /api/v1/tenants
@@ -143,11 +155,15 @@ async fn every_route_answers_those_who_have_its_role_and_nobody_else() {
             let refused = match status {
                 401 => "nobody",
                 403 if text.contains("needs the role") => "role",
+                403 if text.contains("affects the whole cluster") => "cluster",
                 _ => "",
             };
             let expected = match (*needs, *role) {
                 ("-", _) => "",
                 (_, "") => "nobody",
+                // These tokens are bound to a tenant.
+                ("operate", "operate" | "admin") if *method == Method::POST => "cluster",
+                ("admin", "admin") if !path.starts_with("/api/v1/t") => "cluster",
                 ("*", _) | (_, "admin") => "",
                 (needs, role) => {
                     if needs == role {
@@ -200,23 +216,6 @@ async fn a_token_sees_its_tenant_and_its_streams_alone() {
     assert_eq!((records.matches("of acme").count(), records.matches("of other").count()), (1, 0), "{records}");
     assert_eq!(ask(&world, sees.clone(), Method::GET, &format!("{query}&explain=true"), "").await.0, 403);
     assert_eq!(ask(&world, sees.tenant("other").unwrap(), Method::GET, query, "").await.0, 403);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_was_done_and_refused_is_found_in_the_audit() {
-    let mut world = World::secure(1);
-    world.start_all().await;
-    let admin = || world.cluster.credentials().unwrap();
-    token(&world, json!({"name": "shipper", "roles": ["write"]})).await;
-    assert_eq!(ask(&world, nobody(&world), Method::GET, "/api/v1/nodes", "").await.0, 401);
-    wait_until("the audit tells of both", SOON, async || {
-        let query = "/loki/api/v1/query_range?query=%7Bservice_name%3D%22millpond-audit%22%7D";
-        let (_, text) = ask(&world, admin().tenant("audit").unwrap(), Method::GET, query, "").await;
-        let done = "POST /api/v1/tokens was done: the token shipper is given out for write";
-        let told = text.contains(done) && text.contains("GET /api/v1/nodes was refused");
-        if told { Ok(()) } else { Err(text) }
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@
 mod announcement;
 mod clocks;
 mod fill;
+mod freshness;
 pub mod heads;
 mod standing;
 mod tenants;
@@ -27,6 +28,8 @@ pub use self::announcement::Announcement;
 use self::clocks::Reading;
 pub use self::clocks::SharedTime;
 pub use self::fill::{Fill, Mark, Room};
+pub use self::freshness::Confirmation;
+use self::freshness::Freshness;
 pub use self::standing::{Follower, Phase, Standing};
 use self::tenants::Tenants;
 pub use self::tenants::{Usage, Used};
@@ -68,6 +71,8 @@ struct Seen {
     seats: Box<[watch::Sender<Seat>]>,
     metadata: watch::Sender<Seat>,
     cluster: watch::Sender<Arc<Cluster>>,
+    /// When `cluster` was last known to be current.
+    freshness: Freshness,
     room: watch::Sender<Room>,
     fill: watch::Sender<Fill>,
     leading: watch::Sender<bool>,
@@ -99,6 +104,7 @@ impl Board {
             seats: (0..shards).map(|shard| seat(ShardId(shard))).collect(),
             metadata: seat(ShardId::METADATA),
             cluster: watch::Sender::new(Arc::new(Cluster::default())),
+            freshness: Freshness::default(),
             room: watch::Sender::new(Room::Ample),
             fill: watch::Sender::default(),
             leading: watch::Sender::new(true),
@@ -355,7 +361,7 @@ impl Board {
     }
 
     /// Whether this node stores and finds records: every shard has a leader that it knows, the replicas here have caught up
-    /// with their own start, and its disk has room. Otherwise what is missing, in words.
+    /// with their own start, it can check tokens, and its disk has room. Otherwise what is missing, in words.
     pub fn ready(&self) -> Result<(), String> {
         if self.seen.cluster.borrow().identity().is_none() {
             return Err("the cluster has not formed yet".to_owned());
@@ -370,6 +376,9 @@ impl Board {
             .collect();
         if !leaderless.is_empty() {
             return Err(format!("no leader is known yet for {}", leaderless.join(", ")));
+        }
+        if self.lacks_required_state() {
+            return Err("this node cannot check tokens because it is not up to date with the metadata group".to_owned());
         }
         Ok(self.takes_ingest()?)
     }

@@ -21,6 +21,7 @@ const PATH: &str = "/api/v1/tenants";
 #[command(
     after_help = r#"A tenant is whoever X-Scope-OrgID names, or whose token says so. What is not limited is bounded by the nodes alone.
 Past a limit a tenant is answered 429, with the time to wait. Limits count at once, on every node.
+An admin that is bound to tenants sees only their limits, and can only lower them.
 Exit codes: 0 done, 1 not done."#
 )]
 pub(crate) struct Args {

@@ -23,6 +23,9 @@ use super::{NodesArgs, ask};
     after_help = r#"Roles: `write` sends records, `read` searches them, `operate` sees and changes nodes and cluster, `admin` does all of this and gives
 out tokens.
 
+An admin cannot grant more than it holds. One that is bound to tenants creates, lists and revokes only tokens of those tenants, and a
+token that expires creates only tokens that expire no later.
+
 The first token is made with the admin key of a node, on the machine that it runs on:
   millpond token create me --role admin --token-file /var/lib/millpond/admin.key
 
@@ -80,7 +83,7 @@ struct List {
     json: bool,
 }
 
-/// End a token. Every node refuses it within a second
+/// End a token and its open requests, within a second. A node that is cut off stops accepting it within ten seconds
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond token revoke shipper")]
 struct Revoke {

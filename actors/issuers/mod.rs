@@ -6,9 +6,9 @@
 mod sign_in;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fs, slice};
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use jsonwebtoken::jwk::{Jwk, JwkSet};
@@ -27,14 +27,15 @@ use crate::supervision::{Actor, ActorError, Own};
 
 /// What a token says.
 type Claims = Map<String, Value>;
-/// What a token says that was judged, and the number of its issuer.
-type Judged = (usize, Arc<Claims>);
+/// The claims of a token, and the entries of the cluster file that accept its signature and audience, in order.
+type Judged = Arc<(Claims, Vec<usize>)>;
 
-/// One issuer, and its keys as they were read last.
+/// One `[[issuers]]` entry. Several may name the same issuer.
 #[derive(Debug)]
 struct Known {
     issuer: Issuer,
-    keys: watch::Sender<JwkSet>,
+    /// The keys as last read; `None` until they have been read once.
+    keys: watch::Sender<Option<JwkSet>>,
     /// Where people sign in, and the client that has reached the issuer.
     endpoints: watch::Sender<Option<(Endpoints, reqwest::Client)>>,
 }
@@ -70,8 +71,8 @@ fn refused(why: impl ToString) -> AccessError {
 }
 
 impl Known {
-    /// What a token says, once its signature, issuer and audience are right.
-    fn claims(&self, token: &str) -> Result<Claims, AccessError> {
+    /// Checks the signature, issuer and audience of a token.
+    fn verify(&self, token: &str) -> Result<(), AccessError> {
         let header = decode_header(token).map_err(refused)?;
         let keys = self.keys.borrow();
         let named = |key: &&Jwk| header.kid.is_none() || key.common.key_id == header.kid;
@@ -84,11 +85,12 @@ impl Known {
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         // The clock of this node is not the machine's.
         validation.validate_exp = false;
+        let keys = keys.as_ref().ok_or_else(|| AccessError::KeysUnread { issuer: self.issuer.issuer.clone() })?;
         let mut error = AccessError::NoKey { issuer: self.issuer.issuer.clone() };
         for key in keys.keys.iter().filter(named) {
             let decoded = DecodingKey::from_jwk(key).and_then(|key| decode::<Claims>(token, &key, &validation));
             match decoded {
-                Ok(decoded) => return Ok(decoded.claims),
+                Ok(_) => return Ok(()),
                 Err(why) => error = refused(why),
             }
         }
@@ -101,7 +103,7 @@ impl Issuers {
     pub fn new(issuers: &[Issuer]) -> Self {
         let known = |issuer: &Issuer| Known {
             issuer: issuer.clone(),
-            keys: watch::Sender::new(JwkSet { keys: Vec::new() }),
+            keys: watch::Sender::default(),
             endpoints: watch::Sender::default(),
         };
         let sign_ins = Arc::new(Semaphore::new(limits::SIGN_INS_MAX));
@@ -121,10 +123,10 @@ impl Issuers {
     /// Who shows a signed token; `hash` is that of the token, `now` in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// `NoKey` where its key may be known a moment later; `Claims` where it is not good.
+    /// `KeysUnread` or `NoKey` if its key may be known a moment later; `Claims` where it is not good.
     pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Identity, AccessError> {
         let judged = self.judged.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
-        let (at, claims) = match judged {
+        let judged = match judged {
             Some(judged) => judged,
             None => {
                 let judged = self.judge(token)?;
@@ -136,31 +138,43 @@ impl Issuers {
                 judged
             }
         };
-        self.known
-            .get(at)
-            .ok_or_else(|| refused("its issuer is not known"))?
-            .issuer
-            .identity(&claims, now / 1_000_000_000)
+        let (claims, entries) = &*judged;
+        let identities = entries.iter().map(|at| self.known[*at].issuer.identity(claims, now / 1_000_000_000));
+        identities.reduce(Result::or).unwrap_or_else(|| Err(refused("its issuer is not known")))
     }
 
     fn judge(&self, token: &str) -> Result<Judged, AccessError> {
-        let said: Claims = insecure_decode_claims(token).map_err(refused)?;
-        let issuer = said.get("iss").and_then(Value::as_str).unwrap_or_default();
-        let at = self.known.iter().position(|known| known.issuer.issuer == issuer);
-        let at =
-            at.ok_or_else(|| refused(format!("its issuer `{}` is not in the cluster file", issuer.escape_debug())))?;
-        let claims = self.known[at].claims(token);
-        if matches!(claims, Err(AccessError::NoKey { .. })) {
-            self.missing.send_modify(|missing| *missing += 1);
+        // These claims only select the entries until one of the entries has verified the signature.
+        let claims: Claims = insecure_decode_claims(token).map_err(refused)?;
+        let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
+        let audiences =
+            claims.get("aud").map_or(&[][..], |aud| aud.as_array().map_or(slice::from_ref(aud), Vec::as_slice));
+        let mut error = refused(format!("its issuer `{}` is not in the cluster file", issuer.escape_debug()));
+        let of_issuer = || self.known.iter().enumerate().filter(|(_, known)| known.issuer.issuer == issuer);
+        if of_issuer().next().is_some() {
+            error = refused("its audience is not in the cluster file");
         }
-        Ok((at, Arc::new(claims?)))
+        let mut entries = Vec::new();
+        for (at, known) in of_issuer().filter(|(_, known)| audiences.iter().any(|aud| *aud == *known.issuer.audience)) {
+            let verified = known.verify(token);
+            if matches!(verified, Err(AccessError::NoKey { .. } | AccessError::KeysUnread { .. })) {
+                self.missing.send_modify(|missing| *missing += 1);
+            }
+            match verified {
+                Ok(()) => entries.push(at),
+                // The first entry that fits counts, and this one might.
+                Err(unread @ AccessError::KeysUnread { .. }) if entries.is_empty() => return Err(unread),
+                Err(why) => error = why,
+            }
+        }
+        if entries.is_empty() { Err(error) } else { Ok(Arc::new((claims, entries))) }
     }
 
     /// Takes the keys that an issuer has now. What an earlier one has signed is judged anew.
     fn learn(&self, at: usize, keys: JwkSet) {
         let changed = self.known[at].keys.send_if_modified(|before| {
-            let changed = *before != keys;
-            *before = keys;
+            let changed = before.as_ref() != Some(&keys);
+            *before = Some(keys);
             changed
         });
         if changed {
@@ -321,7 +335,7 @@ mod tests {
         let ((ours, shown), (other, _)) = (key("one"), key("one"));
         let claims = json!({"iss": "https://login.example", "aud": "millpond", "exp": NOW + 60, "sub": "ann"});
         let token = signed(&ours, "one", &claims);
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::NoKey { .. })), "they were not read yet");
+        assert!(matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })), "they were not read yet");
         issuers.learn(0, JwkSet { keys: vec![shown] });
         for _ in 0..2 {
             let ann = identify(&issuers, &token).unwrap();
@@ -334,12 +348,37 @@ mod tests {
         };
         assert!(refused(&other, "one", ("sub", json!("ann"))).contains("InvalidSignature"));
         assert!(refused(&ours, "two", ("sub", json!("ann"))).contains("the key is not known"));
-        assert!(refused(&ours, "one", ("aud", json!("other"))).contains("InvalidAudience"));
+        assert!(refused(&ours, "one", ("aud", json!("other"))).contains("its audience"));
         assert!(refused(&ours, "one", ("iss", json!("https://evil.example"))).contains("not in the cluster file"));
         assert!(refused(&ours, "one", ("exp", json!(NOW - 3_600))).contains("expired"));
         let unsigned = token.rsplit_once('.').unwrap().0.to_owned() + ".";
         assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::Claims { .. })));
         issuers.learn(0, JwkSet { keys: Vec::new() });
         assert!(matches!(identify(&issuers, &token), Err(AccessError::NoKey { .. })), "its key was taken back");
+    }
+
+    #[test]
+    fn every_entry_of_an_issuer_is_tried_in_order() {
+        let entry = |audience: &str, grant: &str| {
+            toml::from_str(&format!("issuer = 'https://login.example'\naudience = '{audience}'\ngrants = [{grant}]"))
+                .unwrap()
+        };
+        let issuers = Issuers::new(&[
+            entry("page", "{ claim = 'groups', value = 'ops', roles = ['operate'] }"),
+            entry("ci", "{ roles = ['write'] }"),
+            entry("page", "{ roles = ['read'] }"),
+        ]);
+        let (ours, shown) = key("one");
+        let roles = |audience: Value, groups: &str| {
+            let claims = json!({"iss": "https://login.example", "aud": audience, "exp": NOW + 60, "groups": groups});
+            identify(&issuers, &signed(&ours, "one", &claims)).map(|identity| Vec::from_iter(identity.grant.roles))
+        };
+        let learn = |at| issuers.learn(at, JwkSet { keys: vec![shown.clone()] });
+        learn(2);
+        assert!(matches!(roles(json!("page"), "ops"), Err(AccessError::KeysUnread { .. })), "the first entry decides");
+        (0..2).for_each(learn);
+        assert_eq!(roles(json!("page"), "ops"), Ok(vec![Role::Operate]));
+        assert_eq!(roles(json!("page"), "dev"), Ok(vec![Role::Read]));
+        assert_eq!(roles(json!(["other", "ci"]), "ops"), Ok(vec![Role::Write]));
     }
 }

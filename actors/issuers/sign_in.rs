@@ -2,6 +2,7 @@
 //!
 //! The page holds the state and the verifier. The ID token that comes back is judged with each request, like any signed token.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use millpond::class::Class;
@@ -100,8 +101,10 @@ impl Proof {
 }
 
 impl Issuers {
+    /// The entries at which people sign in. The page names only the issuer, so each issuer has at most one.
     fn for_people(&self) -> impl Iterator<Item = &Known> {
-        self.known.iter().filter(|known| known.issuer.sign_in)
+        let mut seen = BTreeSet::new();
+        self.known.iter().filter(move |known| known.issuer.sign_in && seen.insert(&known.issuer.issuer))
     }
 
     /// Where people sign in. An issuer that has not answered yet is asked again.

@@ -58,6 +58,8 @@ impl Port {
     /// # Errors
     /// The system's.
     pub fn bind(settings: &Listener) -> io::Result<Self> {
+        // Datagrams have no sender to check later.
+        Identity::anybody().sends_for(settings.tenant.as_deref()).map_err(io::Error::other)?;
         let udp = || {
             let socket = std::net::UdpSocket::bind(settings.address)?;
             socket.set_nonblocking(true)?;

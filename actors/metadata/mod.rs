@@ -9,9 +9,12 @@
 //! It raises the age of the folder every few seconds, and tells it once it is durable. A life of a peer that it has not heard of
 //! before is written down at once.
 //!
+//! Where tokens are used, it confirms every second that the cluster state is current (`confirm.rs`).
+//!
 //! While the cluster has no identity and this node leads the group, it proposes the first entry. A restart begins with what the
 //! registry says and the hellos that follow.
 
+mod confirm;
 pub mod govern;
 mod greeting;
 mod identity;
@@ -32,6 +35,7 @@ use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::confirm::Confirmer;
 pub use self::greeting::{Greeted, Greeting, Waits};
 pub use self::identity::{StoredAges, StoredIdentity};
 use self::identity::{record_ages, record_formation};
@@ -99,6 +103,7 @@ pub struct MetadataState {
     stored: (Ages, Instant),
     /// Whether they are being written.
     storing: bool,
+    confirmer: Confirmer,
     children: Children,
 }
 
@@ -152,6 +157,7 @@ impl Actor for Metadata {
             published: BTreeMap::new(),
             stored: (ages, Instant::now()),
             storing: false,
+            confirmer: Confirmer::default(),
             children: Children::new(myself),
         };
         state.decide();
@@ -199,6 +205,7 @@ impl Actor for Metadata {
             }
             MetadataMessage::Tick => {
                 state.tick();
+                state.confirmer.tick(&state.arguments.site);
                 state.keep_ages();
             }
         }

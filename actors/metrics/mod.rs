@@ -97,6 +97,7 @@ pub struct Metrics {
     insecure: Gauge,
     certificate_expires: Late,
     logins_failed: Counter,
+    logins_deferred: Counter,
     unknown_paths: Counter,
 }
 
@@ -172,6 +173,7 @@ impl Metrics {
             insecure: Gauge::default(),
             certificate_expires: Late::default(),
             logins_failed: Counter::default(),
+            logins_deferred: Counter::default(),
             unknown_paths: Counter::default(),
         };
         metrics.register();
@@ -272,6 +274,11 @@ impl Metrics {
             self.certificate_expires.clone(),
         );
         registry.register("logins_failed", "Requests of nobody who is known", self.logins_failed.clone());
+        registry.register(
+            "logins_deferred",
+            "Requests answered 503 because this node could not check their token",
+            self.logins_deferred.clone(),
+        );
     }
 
     /// A request to store records was answered.
@@ -420,6 +427,11 @@ impl Metrics {
     /// Somebody asked who is not known.
     pub fn login_failed(&self) {
         self.logins_failed.inc();
+    }
+
+    /// A request was told to retry, because this node could not check its token.
+    pub fn login_deferred(&self) {
+        self.logins_deferred.inc();
     }
 
     /// Somebody asked for a path that is not served.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use millpond::access::TenantLimits;
+use millpond::access::{AUDIT_TENANT, TenantLimits};
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond::query::QueryError;
@@ -64,7 +64,7 @@ pub struct Question {
 pub struct Scope {
     /// Who asks.
     pub who: Arc<str>,
-    /// Whose, several as `a|b`; `None`: everybody's.
+    /// Whose, several as `a|b`; `None`: those of every tenant except the audit log.
     pub tenant: Option<Arc<str>>,
     /// What who asks may not see.
     pub unseen: Vec<Hidden>,
@@ -74,6 +74,12 @@ impl Scope {
     /// Whether there are streams that who asks may not see.
     pub fn is_narrowed(&self) -> bool {
         !self.unseen.is_empty()
+    }
+
+    /// What every shard must leave out. Shards of older builds understand this too.
+    fn hidden(&self) -> impl Iterator<Item = Hidden> {
+        let audit = || Hidden { tenant: Some(AUDIT_TENANT.to_owned()), matchers: Vec::new(), before: i64::MAX };
+        self.unseen.iter().cloned().chain(self.tenant.is_none().then(audit))
     }
 
     /// The least that any of the tenants may have of something, where one of them is bounded.
@@ -200,7 +206,7 @@ impl QueryGate {
     ) -> Result<Page, QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let reader = self.readers.reader(self.readers.turns().client()?);
-        let request = Arc::new(scope.request(Want::Offsets(query), scope.unseen.clone()));
+        let request = Arc::new(scope.request(Want::Offsets(query), scope.hidden().collect()));
         let read = async {
             reader.cost().go_on().await?;
             match source {

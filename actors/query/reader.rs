@@ -143,7 +143,7 @@ impl Readers {
         let of_tenants = limited.filter_map(|(name, limits)| {
             Some(Hidden { tenant: Some(name.clone()), matchers: Vec::new(), before: limits.oldest(now)? })
         });
-        self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.unseen.iter().cloned()).collect()
+        self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
     pub(super) fn site(&self) -> &Site {

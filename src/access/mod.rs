@@ -4,7 +4,9 @@
 //! touch, and which streams it sees. This room knows no requests and no routes; `cluster` keeps the tokens.
 
 mod allowance;
+mod authorize;
 mod error;
+mod redact;
 mod tenant;
 mod token;
 
@@ -18,8 +20,10 @@ use serde::{Deserialize, Serialize};
 use crate::matcher::Matcher;
 
 pub use allowance::{Allowance, Rate};
+pub use authorize::Operation;
 pub use error::AccessError;
-pub use tenant::{SINGLE_TENANT, TenantLimits, check_tenant};
+pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
+pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
 pub use token::{Access, Token, TokenHash};
 
 /// What somebody may do.
@@ -84,6 +88,9 @@ pub struct Identity {
     pub name: Arc<str>,
     /// What it may do.
     pub grant: Grant,
+    /// When its grant ends, in nanoseconds since the Unix epoch. Only tokens of the cluster have this: the grant of a certificate or
+    /// a JWT is in the cluster file, and outlasts the credential.
+    pub expires: Option<i64>,
 }
 
 impl Identity {
@@ -94,7 +101,7 @@ impl Identity {
 
     /// Somebody with a role, in all tenants.
     pub fn of_role(name: &str, role: Role) -> Self {
-        Self { name: name.into(), grant: Grant { roles: [role].into(), ..Grant::default() } }
+        Self { name: name.into(), grant: Grant { roles: [role].into(), ..Grant::default() }, expires: None }
     }
 
     /// Whether it has a role.
@@ -107,43 +114,50 @@ impl Identity {
         !self.grant.matchers.is_empty()
     }
 
-    /// Whose the records are that it sends, given the tenant that it names.
+    /// The tenant of the records that it sends, given the tenant that the request names.
     ///
     /// # Errors
-    /// The tenant is not its own, or it must say which.
+    /// The tenant is not its own or is that of the audit log, or it must name one.
     pub fn sends_for<'a>(&'a self, named: Option<&'a str>) -> Result<&'a str, AccessError> {
-        let tenants = &self.grant.tenants;
-        match named {
-            Some(named) => {
-                check_tenant(named)?;
-                self.may_touch(named).map(|()| named)
-            }
-            None if tenants.is_empty() => Ok(SINGLE_TENANT),
-            None => match tenants.first() {
-                Some(only) if tenants.len() == 1 => Ok(only),
-                _ => Err(AccessError::WhichTenant { tenants: tenants.iter().cloned().collect() }),
-            },
+        let own = || self.grant.tenants.iter().filter(|tenant| *tenant != AUDIT_TENANT);
+        let tenant = match named {
+            Some(named) => self.may_name(named).map(|()| named)?,
+            None if self.grant.tenants.is_empty() => SINGLE_TENANT,
+            None if own().count() > 1 => return Err(AccessError::WhichTenant { tenants: own().cloned().collect() }),
+            None => own().next().map_or(AUDIT_TENANT, String::as_str),
+        };
+        if tenant == AUDIT_TENANT {
+            return Err(AccessError::WritesAudit { name: self.name.to_string() });
         }
+        Ok(tenant)
     }
 
-    /// Whose records it asks for, given those that it names as `a|b`; `None`: everybody's.
+    /// The tenants that it searches, as `a|b`, given those that the request names. `None` is every tenant except [`AUDIT_TENANT`].
+    ///
+    /// The audit log is searched only if it is named: by the request, or by a grant for that tenant alone.
     ///
     /// # Errors
-    /// One of them is not its own, or no name.
+    /// One of them is not its own, or is not a valid name.
     pub fn asks_of(&self, named: Option<&str>) -> Result<Option<String>, AccessError> {
+        let tenants = &self.grant.tenants;
         let Some(named) = named else {
-            let own: Vec<&str> = self.grant.tenants.iter().map(String::as_str).collect();
-            return Ok((!own.is_empty()).then(|| own.join("|")));
+            let own = tenants.iter().map(String::as_str).filter(|tenant| *tenant != AUDIT_TENANT || tenants.len() == 1);
+            return Ok((!tenants.is_empty()).then(|| own.collect::<Vec<_>>().join("|")));
         };
         let names: BTreeSet<&str> = named.split('|').collect();
         if names.len() > crate::limits::TENANTS_PER_QUERY_MAX {
             return Err(AccessError::TooManyTenants { tenants: names.len() });
         }
-        for name in &names {
-            check_tenant(name)?;
-            self.may_touch(name)?;
+        names.iter().try_for_each(|name| self.may_name(name))?;
+        if names.contains(AUDIT_TENANT) && !tenants.contains(AUDIT_TENANT) && !self.has(Role::Operate) {
+            return Err(AccessError::ReadsAudit { name: self.name.to_string() });
         }
         Ok(Some(names.into_iter().collect::<Vec<_>>().join("|")))
+    }
+
+    fn may_name(&self, tenant: &str) -> Result<(), AccessError> {
+        check_tenant(tenant)?;
+        self.may_touch(tenant)
     }
 
     fn may_touch(&self, tenant: &str) -> Result<(), AccessError> {

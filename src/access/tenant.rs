@@ -7,6 +7,8 @@ use crate::limits;
 
 /// Whose records they are, where nobody names a tenant.
 pub const SINGLE_TENANT: &str = "fake";
+/// The tenant of the audit log. Only nodes write its records.
+pub const AUDIT_TENANT: &str = "audit";
 
 /// Refuses what is no name of a tenant.
 ///
@@ -41,6 +43,16 @@ impl TenantLimits {
     pub fn rate(&self) -> Option<Rate> {
         let bytes = self.rate_bytes?.max(1);
         Some(Rate { bytes, burst: self.burst_bytes.unwrap_or(0).max(bytes.saturating_mul(limits::BURST_SECONDS)) })
+    }
+
+    /// Whether these limits allow nothing that `other` forbids.
+    pub(super) fn is_within(&self, other: &Self) -> bool {
+        let bounds = |limits: &Self| {
+            let Self { rate_bytes: _, burst_bytes: _, streams, queries, tails, retention_seconds } = *limits;
+            let (rate, burst) = limits.rate().map(|rate| (rate.bytes, rate.burst)).unzip();
+            [rate, burst, streams, queries, tails, retention_seconds].map(|bound| bound.unwrap_or(u64::MAX))
+        };
+        bounds(self).into_iter().zip(bounds(other)).all(|(own, other)| own <= other)
     }
 
     /// The oldest timestamp that is shown and taken at a time, both in nanoseconds since the Unix epoch; `None`: any.

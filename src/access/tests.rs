@@ -3,7 +3,11 @@ use crate::limits::{TENANT_BYTES_MAX, TENANTS_PER_QUERY_MAX};
 
 fn of(tenants: &[&str]) -> Identity {
     let tenants = tenants.iter().map(|tenant| (*tenant).to_owned()).collect();
-    Identity { name: "ci".into(), grant: Grant { roles: [Role::Read].into(), tenants, matchers: Vec::new() } }
+    Identity {
+        name: "ci".into(),
+        grant: Grant { roles: [Role::Read].into(), tenants, matchers: Vec::new() },
+        expires: None,
+    }
 }
 
 #[test]
@@ -47,8 +51,39 @@ fn a_query_looks_at_all_tenants_that_its_sender_may_touch_or_at_those_that_it_na
 fn a_token_is_known_until_it_expires() {
     let token = Token { name: "ci".to_owned(), grant: of(&["a"]).grant, created: 1, expires: Some(10) };
     let access = Access { tokens: [(TokenHash([7; 32]), token)].into(), ..Access::default() };
-    assert_eq!(access.identify(&TokenHash([7; 32]), 9), Ok(of(&["a"])));
+    assert_eq!(access.identify(&TokenHash([7; 32]), 9), Ok(Identity { expires: Some(10), ..of(&["a"]) }));
     assert!(matches!(access.identify(&TokenHash([7; 32]), 10), Err(AccessError::Expired { .. })));
     assert_eq!(access.identify(&TokenHash([8; 32]), 9), Err(AccessError::Unknown));
     assert!(!format!("{access:?}").contains("0707070707"));
+}
+
+#[test]
+fn nobody_sends_to_the_audit_log() {
+    let refused = |identity: Identity, named| matches!(identity.sends_for(named), Err(AccessError::WritesAudit { .. }));
+    assert!(refused(Identity::anybody(), Some(AUDIT_TENANT)));
+    assert!(refused(of(&[AUDIT_TENANT]), None) && refused(of(&["a", AUDIT_TENANT]), Some(AUDIT_TENANT)));
+    assert_eq!(of(&["a", AUDIT_TENANT]).sends_for(None), Ok("a"));
+}
+
+#[test]
+fn the_audit_log_is_searched_only_by_name_and_by_an_operator_or_a_token_bound_to_it() {
+    let operator = |tenants| {
+        let mut identity = of(tenants);
+        identity.grant.roles.insert(Role::Operate);
+        identity
+    };
+    let found = |tenants: &str| Ok(Some(tenants.to_owned()));
+    assert!(matches!(of(&[]).asks_of(Some("a|audit")), Err(AccessError::ReadsAudit { .. })));
+    assert!(matches!(operator(&["a"]).asks_of(Some("audit")), Err(AccessError::OtherTenant { .. })));
+    assert_eq!(operator(&[]).asks_of(Some("a|audit")), found("a|audit"));
+    assert_eq!(of(&["a", "audit"]).asks_of(Some("audit")), found("audit"));
+    assert_eq!(of(&["a", "audit"]).asks_of(None), found("a"));
+    assert_eq!(of(&["audit"]).asks_of(None), found("audit"));
+}
+
+#[test]
+fn a_token_is_not_taken_for_the_name_of_a_tenant() {
+    let token = format!("{TOKEN_PREFIX}{}", "7".repeat(64));
+    assert_eq!(of(&[]).sends_for(Some(&token)), Err(AccessError::TenantName));
+    assert_eq!(of(&["a"]).asks_of(Some(&token)), Err(AccessError::TenantName));
 }

@@ -69,6 +69,6 @@ impl Access {
         if expires.is_some_and(|expires| expires <= now) {
             return Err(AccessError::Expired { name: name.clone() });
         }
-        Ok(Identity { name: name.as_str().into(), grant: grant.clone() })
+        Ok(Identity { name: name.as_str().into(), grant: grant.clone(), expires: *expires })
     }
 }

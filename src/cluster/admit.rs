@@ -1,7 +1,7 @@
 //! What commands do to the tokens of a cluster and to the limits of its tenants.
 
-use super::{Applied, Cluster, CommandRefusal};
-use crate::access::{Grant, TenantLimits, Token, TokenHash, check_tenant};
+use super::{Applied, Cluster, Command, CommandRefusal};
+use crate::access::{Grant, Operation, Role, TenantLimits, Token, TokenHash, check_tenant};
 use crate::id::Level;
 use crate::limits;
 
@@ -20,6 +20,20 @@ fn fits(Token { name, grant, .. }: &Token) -> bool {
 }
 
 impl Cluster {
+    /// What an identity must be authorized for to propose this command.
+    pub fn operation<'a>(&'a self, command: &'a Command) -> Operation<'a> {
+        if let Command::CreateToken { token, .. } = command {
+            Operation::CreateToken(token)
+        } else if let Command::RevokeToken { name } = command {
+            Operation::ManageToken(self.access.tokens().find(|token| token.name == *name))
+        } else if let Command::SetTenant { tenant, limits } = command {
+            let before = self.access.tenants.get(tenant).copied().unwrap_or_default();
+            Operation::SetLimits { tenant, before, after: limits.unwrap_or_default() }
+        } else {
+            Operation::ClusterWide(Role::Operate)
+        }
+    }
+
     fn keeps_access(&self) -> Result<(), CommandRefusal> {
         if self.level >= Level::ACCESS { Ok(()) } else { Err(CommandRefusal::Level) }
     }
@@ -82,8 +96,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{AccessError, Role};
-    use crate::cluster::Command;
+    use crate::access::AccessError;
     use crate::cluster::tests::{apply, placed_on};
 
     fn token(name: &str) -> Token {

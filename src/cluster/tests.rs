@@ -1,3 +1,4 @@
+mod escalation;
 mod membership;
 mod world;
 

@@ -2,7 +2,7 @@
 //!
 //! Nodes need not agree on them at every moment: each judges whom it is asked by.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -15,6 +15,8 @@ use crate::limits;
 const LEEWAY: i64 = 60;
 /// Claims that name somebody, the best first.
 const NAMES: [&str; 4] = ["email", "preferred_username", "name", "sub"];
+/// Claims whose text is a list separated by spaces (RFC 8693, section 4.2; `scp` is Microsoft's name for it).
+const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
 /// How a token is signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -72,6 +74,9 @@ pub struct ClaimGrant {
     pub claim: Option<String>,
     /// What it must be, or have in its list.
     pub value: Option<String>,
+    /// Further claims that the token must have, each with this value.
+    #[serde(default)]
+    pub require: BTreeMap<String, ClaimValue>,
     /// What its holder may do.
     pub roles: BTreeSet<Role>,
     /// With whose records; none: with everybody's.
@@ -81,6 +86,16 @@ pub struct ClaimGrant {
     pub tenants_claim: Option<String>,
     /// Which streams it sees; none: all.
     pub select: Option<Selector>,
+}
+
+/// The value that a grant requires of a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, expecting = "expected a text, true or false; put the name of a nested claim in quotes")]
+pub enum ClaimValue {
+    /// The claim is this text, or has it in its list.
+    Text(String),
+    /// The claim is this boolean. Some providers send it as text.
+    Flag(bool),
 }
 
 /// Somebody who is known by a certificate.
@@ -107,14 +122,23 @@ impl CertificateGrant {
     /// Who shows the certificate.
     pub fn identity(&self) -> Identity {
         let grant = grant(&self.roles, self.tenants.clone(), self.select.as_ref());
-        Identity { name: self.name.as_str().into(), grant }
+        Identity { name: self.name.as_str().into(), grant, expires: None }
     }
 }
 
-/// The texts of a claim: one, those of a list, or those between blanks as `scope` has them.
-fn texts(claims: &Map<String, Value>, name: &str) -> Vec<String> {
-    match claims.get(name) {
-        Some(Value::String(text)) => [text.as_str()].into_iter().chain(text.split(' ')).map(str::to_owned).collect(),
+/// The claim at a path such as `realm_access.roles`. A name may contain dots itself, as those that are URLs do.
+fn claim<'c>(claims: &'c Map<String, Value>, path: &str) -> Option<&'c Value> {
+    let nested = |(dot, _)| claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
+    claims.get(path).or_else(|| path.match_indices('.').find_map(nested)).filter(|value| !value.is_null())
+}
+
+/// The texts of a claim: its one value, or those of its list.
+fn texts(claims: &Map<String, Value>, path: &str) -> Vec<String> {
+    match claim(claims, path) {
+        Some(Value::String(text)) if SPACE_SEPARATED.contains(&path) => {
+            [text.as_str()].into_iter().chain(text.split(' ')).map(str::to_owned).collect()
+        }
+        Some(Value::String(text)) => vec![text.clone()],
         Some(Value::Array(items)) => items.iter().filter_map(|item| item.as_str().map(str::to_owned)).collect(),
         Some(Value::Bool(value)) => vec![value.to_string()],
         Some(Value::Number(number)) => vec![number.to_string()],
@@ -122,13 +146,22 @@ fn texts(claims: &Map<String, Value>, name: &str) -> Vec<String> {
     }
 }
 
+fn has_value(claims: &Map<String, Value>, path: &str, value: &str) -> bool {
+    texts(claims, path).iter().any(|text| text == value)
+}
+
 impl ClaimGrant {
     fn fits(&self, claims: &Map<String, Value>) -> bool {
-        match (&self.claim, &self.value) {
-            (None, _) => true,
-            (Some(claim), None) => claims.contains_key(claim),
-            (Some(claim), Some(value)) => texts(claims, claim).contains(value),
-        }
+        let has_required = self.require.iter().all(|(path, value)| match value {
+            ClaimValue::Text(text) => has_value(claims, path, text),
+            ClaimValue::Flag(flag) => has_value(claims, path, &flag.to_string()),
+        });
+        has_required
+            && match (&self.claim, &self.value) {
+                (None, _) => true,
+                (Some(path), None) => claim(claims, path).is_some(),
+                (Some(path), Some(value)) => has_value(claims, path, value),
+            }
     }
 }
 
@@ -156,9 +189,12 @@ impl Issuer {
                 return Err(refused("its claims name no tenant"));
             }
         }
-        let name = NAMES.iter().find_map(|name| claims.get(*name)?.as_str()).unwrap_or("somebody");
+        // Anybody can enter another person's address, and would appear under it in the audit log.
+        let is_unverified = has_value(claims, "email_verified", "false");
+        let mut names = NAMES.iter().filter(|name| **name != "email" || !is_unverified);
+        let name = names.find_map(|name| claims.get(*name)?.as_str()).unwrap_or("somebody");
         let name = name.chars().take(limits::TOKEN_NAME_BYTES_MAX).collect::<String>();
-        Ok(Identity { name: name.into(), grant: grant(&rule.roles, tenants, rule.select.as_ref()) })
+        Ok(Identity { name: name.into(), grant: grant(&rule.roles, tenants, rule.select.as_ref()), expires: None })
     }
 }
 
@@ -179,6 +215,10 @@ pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateG
         if algorithms.is_empty() {
             return Err(wrong(format!("`{issuer}` may sign in no way: name `algorithms`")));
         }
+    }
+    let mut grants = issuers.iter().flat_map(|issuer| &issuer.grants);
+    if grants.any(|grant| grant.claim.is_none() && grant.value.is_some()) {
+        return Err(wrong("a grant with `value` and without `claim` would fit every token: name the claim".to_owned()));
     }
     let claimed = issuers.iter().flat_map(|issuer| &issuer.grants).map(|grant| (&grant.roles, &grant.tenants));
     let certified = certificates.iter().map(|grant| (&grant.roles, &grant.tenants));
@@ -205,6 +245,9 @@ mod tests {
             grants = [
                 { claim = "groups", value = "ops", roles = ["operate", "read"] },
                 { claim = "scope", value = "logs", roles = ["read"], tenants_claim = "org", select = '{team="a"}' },
+                { claim = "realm_access.roles", value = "shipper", roles = ["write"] },
+                { claim = "resource_access.logs.example.roles", roles = ["read"], tenants_claim = "https://example.com/org" },
+                { claim = "email", value = "root@b.example", require = { email_verified = true }, roles = ["admin"] },
             ]
             "#,
         )
@@ -226,12 +269,46 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_is_found_by_its_path_and_names_may_contain_dots() {
+        let shipper = judged(serde_json::json!({"exp": 2_000, "realm_access": {"roles": ["x", "shipper"]}})).unwrap();
+        assert_eq!(shipper.grant.roles, [Role::Write].into());
+        let access = serde_json::json!({"logs.example": {"roles": []}});
+        let reader = serde_json::json!({"exp": 2_000, "resource_access": access, "https://example.com/org": "acme"});
+        assert_eq!(judged(reader).unwrap().grant.tenants, ["acme".to_owned()].into());
+    }
+
+    #[test]
+    fn a_grant_fits_only_if_every_required_claim_does() {
+        let of = |verified: Value| {
+            judged(serde_json::json!({"exp": 2_000, "email": "root@b.example", "email_verified": verified}))
+        };
+        assert!(of(true.into()).unwrap().has(Role::Admin) && of("true".into()).is_ok());
+        assert!(of(false.into()).is_err() && of(Value::Null).is_err());
+    }
+
+    #[test]
+    fn an_unverified_address_does_not_name_the_holder() {
+        let claims =
+            serde_json::json!({"exp": 2_000, "groups": "ops", "email": "a@b", "email_verified": false, "sub": "7"});
+        assert_eq!(&*judged(claims).unwrap().name, "7");
+    }
+
+    #[test]
+    fn a_value_without_a_claim_is_refused() {
+        let mut issuer = issuer();
+        issuer.grants[0].claim = None;
+        assert!(check("cluster.toml", &[issuer], &[]).unwrap_err().to_string().contains("would fit every token"));
+    }
+
+    #[test]
     fn a_token_that_is_not_good_now_or_for_nothing_is_refused() {
         for (claims, why) in [
             (serde_json::json!({"groups": "ops"}), "no `exp`"),
             (serde_json::json!({"exp": 900, "groups": "ops"}), "expired"),
             (serde_json::json!({"exp": 2_000, "nbf": 1_500, "groups": "ops"}), "not valid yet"),
             (serde_json::json!({"exp": 2_000, "groups": "opsx"}), "no grant"),
+            (serde_json::json!({"exp": 2_000, "groups": "former ops"}), "no grant"),
+            (serde_json::json!({"exp": 2_000, "scope": "logs", "org": "not acme"}), "no tenant"),
             (serde_json::json!({"exp": 2_000, "scope": "logs", "org": "a/b"}), "no tenant"),
         ] {
             let refused = judged(claims).unwrap_err();

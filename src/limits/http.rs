@@ -69,6 +69,8 @@ pub const LOGINS_WAITING_MAX: usize = 256;
 pub const AUDIT_EVERY: Duration = Duration::from_secs(1);
 /// What the audit holds until it is sent.
 pub const AUDIT_WAITING_MAX: usize = 4_096;
+/// Bytes of a method, or of a name in a path, that the audit log keeps. Credentials are longer.
+pub const AUDIT_NAME_BYTES_MAX: usize = 24;
 /// Letters of a path in a record of the audit.
 pub const AUDIT_PATH_MAX: usize = 512;
 /// Time for another node to show its tree of actors.
@@ -89,7 +91,16 @@ pub const ISSUER_ANSWER_BYTES_MAX: usize = MIB;
 pub const SIGN_INS_MAX: usize = 8;
 /// The body of a sign-in. Codes and refresh tokens of some issuers have several KiB.
 pub const SIGN_IN_BYTES_MAX: usize = 32 * KIB;
-/// How often an open WebSocket is checked for a token that has expired or was revoked.
+/// How long a node accepts tokens after its cluster state was last known to be current. This bounds how long a node that is cut off
+/// accepts a revoked token. It outlasts several elections, so a failover refuses no request.
+pub const TOKEN_LEASE: Duration = Duration::from_secs(10);
+/// How often a node confirms that its cluster state is current. Each time costs one call to the leader of the metadata group.
+pub const STATE_CONFIRM_EVERY: Duration = Duration::from_secs(1);
+/// Time for one confirmation. Several attempts fit into the lease.
+pub const STATE_CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
+/// How long a request waits for its node to catch up before it gets 503: long enough for a failed confirmation and the next one.
+pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
+/// How often an open request or WebSocket is checked for a token that has expired or was revoked.
 pub const PASS_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A message from the reader of a WebSocket, who has nothing to say.
 pub const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * KIB;

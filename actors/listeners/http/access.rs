@@ -3,26 +3,31 @@
 //! A token is shown once, in the answer to the request that makes it. The cluster keeps its hash.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
-use millpond::access::{Grant, Identity, Role, TenantLimits, Token};
+use axum::{Extension, Router};
+use millpond::access::{AccessError, Grant, Identity, Operation, Role, TenantLimits, Token};
 use millpond::cluster::Command;
+use millpond::limits;
 use millpond::matcher::Matcher;
 use millpond::query::parser::parse_selector;
 use millpond::query::pattern::StreamPattern;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use super::admin::{bad, body, carry, respond};
-use super::guard::asker;
 use super::intake::Refused;
 use super::json::json;
 use crate::moment;
 use crate::secrets;
 use crate::site::Site;
+
+/// The identity that the entrance gave a request.
+type Asker = Extension<Arc<Identity>>;
 
 /// What a token is to allow.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -116,19 +121,31 @@ impl TokenRequest {
     }
 }
 
-async fn tokens(State(site): State<Site>) -> Response {
+/// Has a command carried out, if the identity may propose it.
+async fn carry_as(site: &Site, identity: &Identity, command: Command) -> Result<Response, Refused> {
+    // What a restricted admin may do depends on the tokens and limits that exist, so it is not judged by an old state.
+    if identity.grant.is_restricted() {
+        timeout(limits::CATCH_UP_WAIT, site.board.catch_up()).await.map_err(|_| AccessError::Stale)?;
+    }
     let cluster = site.board.cluster().borrow().clone();
-    let mut tokens: Vec<TokenReport> = cluster.access().tokens().map(TokenReport::of_token).collect();
+    identity.authorize(cluster.operation(&command))?;
+    carry(site, command, &[]).await
+}
+
+async fn tokens(State(site): State<Site>, Extension(identity): Asker) -> Response {
+    let cluster = site.board.cluster().borrow().clone();
+    let is_shown = |token: &&Token| identity.authorize(Operation::ManageToken(Some(token))).is_ok();
+    let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(TokenReport::of_token).collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
     json(StatusCode::OK, &tokens)
 }
 
-async fn create(State(site): State<Site>, request: Request) -> Response {
+async fn create(State(site): State<Site>, Extension(identity): Asker, request: Request) -> Response {
     respond(async {
         let token = body::<TokenRequest>(request).await?.token(site.env.clock.now())?;
         let secret = secrets::token().map_err(|error| Refused::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
         let mut report = TokenReport::of_token(&token);
-        let done = carry(&site, Command::CreateToken { hash: secrets::hash(&secret), token }, &[]).await?;
+        let done = carry_as(&site, &identity, Command::CreateToken { hash: secrets::hash(&secret), token }).await?;
         report.token = Some(secret);
         let mut response = json(StatusCode::OK, &report);
         response.extensions_mut().extend(done.extensions().clone());
@@ -137,28 +154,25 @@ async fn create(State(site): State<Site>, request: Request) -> Response {
     .await
 }
 
-async fn revoke(State(site): State<Site>, Path(name): Path<String>) -> Response {
-    respond(carry(&site, Command::RevokeToken { name }, &[])).await
+async fn revoke(State(site): State<Site>, Extension(identity): Asker, Path(name): Path<String>) -> Response {
+    respond(carry_as(&site, &identity, Command::RevokeToken { name })).await
 }
 
-async fn tenants(State(site): State<Site>) -> Response {
+async fn tenants(State(site): State<Site>, Extension(identity): Asker) -> Response {
     let cluster = site.board.cluster().borrow().clone();
-    let tenants: &BTreeMap<String, TenantLimits> = cluster.access().tenants();
-    json(StatusCode::OK, tenants)
+    let is_shown = |(tenant, _): &(&String, &TenantLimits)| identity.authorize(Operation::SeeLimits(tenant)).is_ok();
+    json(StatusCode::OK, &cluster.access().tenants().iter().filter(is_shown).collect::<BTreeMap<_, _>>())
 }
 
-async fn limit(State(site): State<Site>, request: Request) -> Response {
+async fn limit(State(site): State<Site>, Extension(identity): Asker, request: Request) -> Response {
     respond(async {
         let TenantRequest { tenant, limits } = body(request).await?;
-        carry(&site, Command::SetTenant { tenant, limits }, &[]).await
+        carry_as(&site, &identity, Command::SetTenant { tenant, limits }).await
     })
     .await
 }
 
-async fn whoami(request: Request) -> Response {
-    respond(async move {
-        let Identity { name, grant } = &*asker(&request)?;
-        Ok(json(StatusCode::OK, &TokenReport::of(name, grant)))
-    })
-    .await
+async fn whoami(Extension(identity): Asker) -> Response {
+    let expires = identity.expires.map(moment::format);
+    json(StatusCode::OK, &TokenReport { expires, ..TokenReport::of(&identity.name, &identity.grant) })
 }

@@ -6,11 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use millpond::access::Identity;
+use millpond::access::{AccessError, Identity};
+use millpond::class::Class;
 use millpond::limits;
 use tower::ServiceExt;
 use tower_http::compression::predicate::SizeAbove;
@@ -18,11 +20,13 @@ use tower_http::compression::{Compression, CompressionLevel};
 
 use super::drain::drain;
 use super::endpoints::Endpoint;
-use super::guard::{Guard, Pass, Whence, challenge};
+use super::guard::{Guard, Whence, challenge};
 use super::intake::{self, Intake, Refused};
 use super::names::Names;
 use super::pages::Pages;
+use super::pass::Pass;
 use super::query::refusal;
+use super::routes::{audited_path, need, short};
 use super::{head, websocket};
 use crate::audit::{Asked, Audit};
 use crate::metrics::Metrics;
@@ -50,6 +54,11 @@ pub fn elsewhere(metrics: Arc<Metrics>) -> Router {
         refusal(Refused::new(StatusCode::NOT_FOUND, OFFERED))
     };
     Router::new().fallback(unknown).with_state(metrics)
+}
+
+/// A request as the audit log describes it.
+fn asked(head: &Parts, whence: &Whence, who: &str) -> Asked {
+    Asked::of(short(head.method.as_str()), &audited_path(&head.method, head.uri.path()), whence.address, who)
 }
 
 impl Entrance {
@@ -94,33 +103,74 @@ impl Entrance {
         }
         websocket::unpack_headers(&mut head.headers);
         let endpoint = Endpoint::at(&head.method, head.uri.path());
-        let identity = match self.guard.admit(&head, whence).await {
-            Ok(identity) => identity,
+        let need = endpoint.map_or_else(|| need(&head.method, head.uri.path()), |endpoint| endpoint.need);
+        let (identity, pass) = match self.guard.admit(&head, need, whence).await {
+            Ok(admitted) => admitted,
             Err(error) => {
                 drain(body);
-                let asked = Asked::of(&head, whence.address, error.who().unwrap_or_default());
-                let refused = Refused::from(error);
-                self.audit.refused(asked, refused.status.as_u16(), &refused.why);
-                let mut response = match endpoint {
-                    Some(endpoint) => intake::answer(endpoint, &head, Err(&refused)),
-                    None => refusal(refused),
-                };
-                challenge(&head.headers, response.headers_mut());
-                return response;
+                return self.refuse(&head, whence, error.who().unwrap_or_default(), &error);
             }
         };
-        if let (Some(endpoint), Some(senders)) = (endpoint, &self.senders) {
-            let (pages, intake) = &**senders;
-            let request = Request::from_parts(head, body);
-            return pages.guard(request, |request| intake.serve(endpoint, request, identity)).await;
+        // Without authentication nothing is audited and no pass ends, so the head is not needed again.
+        let kept = self.guard.authenticates().then(|| head.clone());
+        let changes = need.changes(&head.method);
+        let request = Request::from_parts(head, pass.limit_request(body));
+        let who = Arc::clone(&identity.name);
+        let response = match (endpoint, self.senders.as_deref()) {
+            (Some(endpoint), Some((pages, intake))) => {
+                pages.guard(request, |request| intake.serve(endpoint, request, identity)).await
+            }
+            _ => self.serve_route(request, whence, identity, &pass, changes).await,
+        };
+        let Some(head) = kept else { return response };
+        if let Some(error) = pass.ended() {
+            return self.refuse(&head, whence, &who, error);
         }
-        let asked = self.guard.changes(&head).then(|| Asked::of(&head, whence.address, &identity.name));
-        head.extensions.insert(identity);
-        head.extensions.insert(Pass::of(&self.guard, &head.headers, whence));
-        let response = self.route(Request::from_parts(head, body)).await;
-        if let Some(asked) = asked {
-            self.audit.answered(asked, &response);
+        // A restore is thousands of requests to an endpoint.
+        if changes && endpoint.is_none() || response.status() == StatusCode::FORBIDDEN {
+            self.audit.answered(asked(&head, whence, &who), &response);
         }
+        response
+    }
+
+    /// Serves a request that sends no records. If the pass ends meanwhile, the caller replaces the response.
+    async fn serve_route(
+        &self,
+        mut request: Request,
+        whence: &Whence,
+        identity: Arc<Identity>,
+        pass: &Pass,
+        changes: bool,
+    ) -> Response {
+        request.extensions_mut().insert(identity);
+        request.extensions_mut().insert(pass.clone());
+        request.extensions_mut().insert(self.guard.needs_token(whence));
+        // A change that was proposed is reported and audited, even if it revoked the token of this request.
+        if changes {
+            return self.route(request).await;
+        }
+        tokio::select! {
+            biased;
+            response = self.route(request) => {
+                // A body of known length is already complete.
+                response.map(|body| if body.size_hint().exact().is_some() { body } else { pass.limit_response(body) })
+            }
+            error = pass.ends() => refusal(error.into()),
+        }
+    }
+
+    /// Audits a refusal, and words it for the protocol of the request.
+    fn refuse(&self, head: &Parts, whence: &Whence, who: &str, error: &AccessError) -> Response {
+        let refused = Refused::from(error.clone());
+        // A request that is told to retry was not judged.
+        if error.class() != Class::Retry {
+            self.audit.refused(asked(head, whence, who), refused.status.as_u16(), &refused.why);
+        }
+        let mut response = match Endpoint::at(&head.method, head.uri.path()) {
+            Some(endpoint) => intake::answer(endpoint, head, Err(&refused)),
+            None => refusal(refused),
+        };
+        challenge(&head.headers, response.headers_mut());
         response
     }
 
@@ -131,7 +181,7 @@ impl Entrance {
         response.map(Body::new)
     }
 
-    fn judge(&self, head: &axum::http::request::Parts) -> Result<(), Refused> {
+    fn judge(&self, head: &Parts) -> Result<(), Refused> {
         head::judge(head)?;
         self.names.judge(&head.headers)
     }

@@ -1,7 +1,7 @@
-//! Who asks, and whether he may: what a request shows becomes an [`Identity`], once, before any route sees it.
+//! Authentication and authorization. Turns the credentials of a request into an [`Identity`] before routing.
 //!
-//! A token comes as `Authorization: Bearer TOKEN` or as the password of Basic authentication, a certificate with the connection. Who
-//! fails waits for his answer, which costs him time and the node nothing. Where a node asks nobody who he is, everybody is an admin.
+//! A token comes as `Authorization: Bearer TOKEN` or as the password of Basic authentication, a certificate with the connection. The
+//! response to a failed login is delayed. On a node without authentication every client is an admin.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,14 +10,17 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header, request};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use millpond::access::{AccessError, Identity, Role, TokenHash};
+use millpond::access::{AccessError, Identity, Role, TokenHash, contains_token};
+use millpond::class::Class;
 use millpond::config::CertificateGrant;
 use millpond::limits;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::intake::Refused;
-use super::routes::{Need, need};
+use super::intake::{Refused, named_tenant};
+use super::params::decode_segment;
+use super::pass::Pass;
+use super::routes::Need;
 use crate::board::Board;
 use crate::clock::Clock;
 use crate::issuers::Issuers;
@@ -71,32 +74,49 @@ impl Guard {
         }
     }
 
-    /// Whether a request is one that operators want to know of later: it changes more than what is stored.
-    pub(super) fn changes(&self, head: &request::Parts) -> bool {
-        let of_operators = [Need::Role(Role::Operate), Need::Role(Role::Admin)];
-        self.asks && !head.method.is_safe() && of_operators.contains(&need(&head.method, head.uri.path()))
+    /// Whether this node authenticates its clients.
+    pub(super) fn authenticates(&self) -> bool {
+        self.asks
     }
 
-    /// Who asks. Refuses whom nobody knows, and who has not the role for it.
-    pub(super) async fn admit(&self, head: &request::Parts, whence: &Whence) -> Result<Arc<Identity>, AccessError> {
-        if !self.asks {
-            return Ok(Arc::clone(&self.anybody));
-        }
-        let need = need(&head.method, head.uri.path());
+    /// Whether this connection is admitted only with a token.
+    pub(super) fn needs_token(&self, whence: &Whence) -> NeedsToken {
+        NeedsToken(self.asks && self.certified(whence).is_none())
+    }
+
+    /// Authenticates a request and authorizes it for its route and for the tenants that it names.
+    pub(super) async fn admit(
+        self: &Arc<Self>,
+        head: &request::Parts,
+        need: Need,
+        whence: &Whence,
+    ) -> Result<(Arc<Identity>, Pass), AccessError> {
         // A browser asks whether a page may send, and shows nothing yet.
-        if head.method == Method::OPTIONS || need == Need::Nothing || need == Need::Metrics && self.open_metrics {
-            return Ok(Arc::clone(&self.anybody));
+        let is_open =
+            head.method == Method::OPTIONS || need == Need::Nothing || need == Need::Metrics && self.open_metrics;
+        if !self.asks || is_open {
+            return Ok((Arc::clone(&self.anybody), Pass::default()));
         }
-        let identity = match self.identify(&head.headers, whence) {
+        let token = shown(&head.headers).map(|text| Token { hash: secrets::hash(&text), text, from: whence.address });
+        let identify = || match &token {
+            Some(token) => self.holder(token),
+            None => self.certified(whence).ok_or(AccessError::Nobody),
+        };
+        let identity = match identify() {
             Ok(identity) => identity,
+            // Boxed, or every request would carry the size of this future.
             Err(error) => {
-                self.identify_later(error, &head.headers, whence).await.inspect_err(|_| self.metrics.login_failed())?
+                Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count(error))?
             }
         };
-        match need {
-            Need::Role(role) if !identity.has(role) => Err(AccessError::Role { name: identity.name.to_string(), role }),
-            Need::Role(_) | Need::Nothing | Need::Metrics | Need::Name => Ok(Arc::new(identity)),
-        }
+        authorize(&identity, head, need)?;
+        let guard = Arc::clone(self);
+        let pass = token.map_or_else(Pass::default, |token| Pass::new(move || guard.holder(&token).map(drop)));
+        Ok((Arc::new(identity), pass))
+    }
+
+    fn count(&self, error: &AccessError) {
+        if error.class() == Class::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
     }
 
     /// Who may send by the certificate of a connection alone.
@@ -108,47 +128,47 @@ impl Guard {
         }
     }
 
-    /// Has who failed wait. A token that was just made may be heard of here meanwhile.
+    /// Delays the response to a failed login, and checks again meanwhile: a new token or key may not have reached this node yet.
     async fn identify_later(
         &self,
         error: AccessError,
-        headers: &HeaderMap,
-        whence: &Whence,
+        identify: impl Fn() -> Result<Identity, AccessError>,
     ) -> Result<Identity, AccessError> {
         let Ok(_waits) = self.waiting.try_acquire() else { return Err(error) };
         let until = Instant::now() + limits::LOGIN_FAILED_WAIT;
-        let mut cluster = self.board.cluster().subscribe();
-        loop {
-            let news = if error == AccessError::Unknown {
-                timeout_at(until, cluster.changed()).await.is_ok_and(|seen| seen.is_ok())
-            } else {
-                matches!(error, AccessError::NoKey { .. }) && timeout_at(until, self.issuers.changed()).await.is_ok()
+        let mut outcome = Err(error);
+        // Senders drop their records on 401, so a token is called unknown only by a node that has caught up since the request came.
+        if matches!(outcome, Err(AccessError::Unknown | AccessError::Stale)) {
+            let mut cluster = self.board.cluster().subscribe();
+            let known = async { while identify().is_err() && cluster.changed().await.is_ok() {} };
+            let decided = async {
+                tokio::select! {
+                    biased;
+                    () = known => {}
+                    () = self.board.catch_up() => {}
+                }
             };
-            if !news {
-                break;
-            }
-            if let Ok(identity) = self.identify(headers, whence) {
-                return Ok(identity);
-            }
+            outcome = timeout(limits::CATCH_UP_WAIT, decided).await.map_or(Err(AccessError::Stale), |()| identify());
         }
-        sleep_until(until).await;
-        Err(error)
+        while matches!(outcome, Err(AccessError::NoKey { .. } | AccessError::KeysUnread { .. }))
+            && timeout_at(until, self.issuers.changed()).await.is_ok()
+        {
+            outcome = identify();
+        }
+        if outcome.is_err() {
+            sleep_until(until).await;
+        }
+        outcome
     }
 
-    fn identify(&self, headers: &HeaderMap, whence: &Whence) -> Result<Identity, AccessError> {
-        self.holder(shown(headers).as_deref(), whence)
-    }
-
-    fn holder(&self, token: Option<&str>, whence: &Whence) -> Result<Identity, AccessError> {
-        let Some(token) = token else { return self.certified(whence).ok_or(AccessError::Nobody) };
-        let hash = secrets::hash(token);
-        if self.issuers.are_asked(token) {
-            return self.issuers.identify(token, hash, self.clock.now());
+    fn holder(&self, Token { text, hash, from }: &Token) -> Result<Identity, AccessError> {
+        if self.issuers.are_asked(text) {
+            return self.issuers.identify(text, *hash, self.clock.now());
         }
-        if self.admin_key == Some(hash) && whence.address.is_some_and(|address| address.to_canonical().is_loopback()) {
+        if self.admin_key == Some(*hash) && from.is_some_and(|address| address.to_canonical().is_loopback()) {
             return Ok(Identity::of_role("the admin key", Role::Admin));
         }
-        self.board.cluster().borrow().access().identify(&hash, self.clock.now())
+        self.board.identify(hash, self.clock.now())
     }
 
     /// Who shows a certificate that the cluster file knows, or that the cluster's own authority made for a role.
@@ -162,36 +182,32 @@ impl Guard {
     }
 }
 
-/// What a request showed, for routes that outlast the moment at which it was judged.
-#[derive(Clone)]
-pub(super) struct Pass {
-    guard: Arc<Guard>,
-    token: Option<String>,
-    whence: Whence,
+/// The token of a request. It has no `Debug`, so that it cannot be logged.
+struct Token {
+    text: String,
+    hash: TokenHash,
+    from: Option<IpAddr>,
 }
 
-impl Pass {
-    pub(super) fn of(guard: &Arc<Guard>, headers: &HeaderMap, whence: &Whence) -> Self {
-        Self { guard: Arc::clone(guard), token: shown(headers), whence: whence.clone() }
-    }
+/// Whether the connection of a request is admitted only with a token.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NeedsToken(pub(super) bool);
 
-    /// Whether this connection is let in only with a token. It tells nothing of any token.
-    pub(super) fn needs_token(&self) -> bool {
-        self.guard.asks && self.guard.certified(&self.whence).is_none()
+/// Checks what the head of a request asks for. The routes resolve the tenant again; a refusal here reaches the audit log.
+fn authorize(identity: &Identity, head: &request::Parts, need: Need) -> Result<(), AccessError> {
+    need.operation(&head.method).map_or(Ok(()), |operation| identity.authorize(operation))?;
+    // A name in such a path goes into the node's log and into the log of the metadata group.
+    if need.changes(&head.method) && decode_segment(head.uri.path()).is_ok_and(|path| contains_token(&path)) {
+        return Err(AccessError::TokenInPath);
     }
-
-    /// Waits until the token has expired or was revoked.
-    pub(super) async fn ends(self) -> AccessError {
-        if !self.guard.asks {
-            return std::future::pending().await;
-        }
-        loop {
-            sleep(limits::PASS_CHECK_EVERY).await;
-            if let Err(error) = self.guard.holder(self.token.as_deref(), &self.whence) {
-                return error;
-            }
-        }
-    }
+    // The route reports a malformed or missing header, if it needs one.
+    let Ok(named) = named_tenant(&head.headers) else { return Ok(()) };
+    let tenants = match need {
+        Need::Role(Role::Write) => identity.sends_for(named).map(drop),
+        Need::Role(Role::Read) => identity.asks_of(named).map(drop),
+        Need::Role(Role::Operate | Role::Admin) | Need::AnyAdmin | Need::Nothing | Need::Metrics | Need::Name => Ok(()),
+    };
+    tenants.or_else(|error| if error.is_of_request() { Ok(()) } else { Err(error) })
 }
 
 /// Asks who failed with a Bearer token for another one. Asked for a password, a browser would cover the page with a dialog of its own.
@@ -231,7 +247,9 @@ fn shown(headers: &HeaderMap) -> Option<String> {
 
 impl From<AccessError> for Refused {
     fn from(error: AccessError) -> Self {
-        let status = if error.is_of_login() {
+        let status = if error.class() == Class::Retry {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else if error.is_of_login() {
             StatusCode::UNAUTHORIZED
         } else if error.is_of_request() {
             StatusCode::BAD_REQUEST

@@ -59,7 +59,7 @@ pub struct Refused {
 
 impl Refused {
     pub(super) fn new(status: StatusCode, why: impl ToString) -> Self {
-        Self { status, why: why.to_string(), retry_after: None }
+        Self { status, why: millpond::access::redact(&why.to_string()), retry_after: None }
     }
 
     /// Whether the same request may be stored when it is sent again.

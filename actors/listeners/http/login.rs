@@ -12,7 +12,7 @@ use millpond::class::Class;
 use millpond::limits;
 
 use super::admin::{body_within, respond};
-use super::guard::Pass;
+use super::guard::NeedsToken;
 use super::intake::Refused;
 use super::json::json;
 use crate::issuers::Issuers;
@@ -23,7 +23,7 @@ pub fn router(issuers: Issuers) -> Router {
 }
 
 async fn ways(State(issuers): State<Issuers>, request: Request) -> Response {
-    let needs_token = request.extensions().get::<Pass>().is_none_or(Pass::needs_token);
+    let needs_token = request.extensions().get::<NeedsToken>().is_none_or(|needs| needs.0);
     json(StatusCode::OK, &serde_json::json!({ "needs_token": needs_token, "providers": issuers.providers() }))
 }
 

@@ -19,6 +19,7 @@ pub mod ops;
 mod overview;
 pub mod pages;
 pub mod params;
+mod pass;
 pub mod places;
 mod progress;
 mod push;

@@ -26,6 +26,7 @@ use super::guard::asker;
 use super::intake::{Refused, named_tenant};
 use super::params::Params;
 use super::{overview, records_out, sending, tail};
+use crate::audit::Did;
 use crate::query::{QueryGate, Question, Scope};
 
 /// Says how metadata is to be shown.
@@ -62,6 +63,7 @@ pub(super) fn refusal(refused: Refused) -> Response {
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     refused.advise(headers);
+    response.extensions_mut().insert(Did(refused.why.into()));
     response
 }
 

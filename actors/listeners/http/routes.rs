@@ -1,9 +1,10 @@
-//! Every route, and who may ask for it. A route that stands in no row is for admins alone.
+//! Every route, and who may ask for it. A route that stands in no row is only for admins of the whole cluster.
 //!
 //! The rows of senders are in `endpoints`.
 
 use axum::http::Method;
-use millpond::access::Role;
+use millpond::access::{Operation, REDACTED, Role};
+use millpond::limits;
 
 use super::endpoints::Endpoint;
 
@@ -16,8 +17,28 @@ pub(super) enum Need {
     Metrics,
     /// Whoever says who he is.
     Name,
-    /// Who has this role.
+    /// Who has this role. Except for reading its state, operating or administering the cluster needs access to all of it.
     Role(Role),
+    /// An admin, who may be restricted. The route authorizes each token or tenant that it touches.
+    AnyAdmin,
+}
+
+impl Need {
+    /// What a request with this method must be authorized for; `None` if it needs no role.
+    pub(super) fn operation(self, method: &Method) -> Option<Operation<'static>> {
+        match self {
+            Self::Nothing | Self::Metrics | Self::Name => None,
+            Self::Role(role @ (Role::Write | Role::Read)) => Some(Operation::Use(role)),
+            Self::Role(Role::Operate) if method.is_safe() => Some(Operation::Use(Role::Operate)),
+            Self::Role(role @ (Role::Operate | Role::Admin)) => Some(Operation::ClusterWide(role)),
+            Self::AnyAdmin => Some(Operation::Use(Role::Admin)),
+        }
+    }
+
+    /// Whether a request with this method changes the cluster, its tokens or its limits.
+    pub(super) fn changes(self, method: &Method) -> bool {
+        !method.is_safe() && matches!(self, OPERATE | ADMIN | Self::AnyAdmin)
+    }
 }
 
 const READ: Need = Need::Role(Role::Read);
@@ -71,8 +92,8 @@ const ROUTES: [(&str, Need); 47] = [
     ("/api/v1/upgrade/finish", OPERATE),
     ("/api/v1/backup", OPERATE),
     ("/config", OPERATE),
-    ("/api/v1/tokens", ADMIN),
-    ("/api/v1/tokens/{name}/revoke", ADMIN),
+    ("/api/v1/tokens", Need::AnyAdmin),
+    ("/api/v1/tokens/{name}/revoke", Need::AnyAdmin),
 ];
 
 /// Limits of tenants: an operator sees them, an admin sets them.
@@ -101,9 +122,27 @@ pub(super) fn need(method: &Method, path: &str) -> Need {
         return endpoint.need;
     }
     if path == TENANTS {
-        return if method.is_safe() { OPERATE } else { ADMIN };
+        return if method.is_safe() { OPERATE } else { Need::AnyAdmin };
     }
     ROUTES.iter().find(|(pattern, _)| fits(pattern, path)).map_or(ADMIN, |(_, need)| *need)
+}
+
+/// A name from a request, unless it is long enough to be a credential in any encoding.
+pub(super) fn short(name: &str) -> &str {
+    if name.len() <= limits::AUDIT_NAME_BYTES_MAX { name } else { REDACTED }
+}
+
+/// A path as the audit log keeps it. Some clients put their key into the path, so only the start of an unknown path is kept.
+pub(super) fn audited_path(method: &Method, path: &str) -> String {
+    let endpoint = Endpoint::at(method, path);
+    if endpoint.is_some_and(|endpoint| endpoint.paths.contains(&path)) {
+        return path.to_owned();
+    }
+    let is_known = endpoint.is_some() || has_row(path) || path == TENANTS;
+    let mut parts = path.split('/').map(short);
+    let mut kept: Vec<&str> = parts.by_ref().take(if is_known { limits::AUDIT_PATH_MAX } else { 2 }).collect();
+    kept.extend(parts.next().map(|_| REDACTED));
+    kept.join("/")
 }
 
 #[cfg(test)]
@@ -145,7 +184,18 @@ mod tests {
         assert_eq!(need("/api/v1/shards/3/records"), READ);
         assert_eq!(need("/api/v1/shards/3/move"), OPERATE);
         assert_eq!((need("/ready"), need("/ready/"), need("/secret")), (Need::Nothing, ADMIN, ADMIN));
-        assert_eq!(super::need(&Method::POST, TENANTS), ADMIN);
+        assert_eq!(super::need(&Method::POST, TENANTS), Need::AnyAdmin);
         assert_eq!(need(TENANTS), OPERATE);
+    }
+
+    #[test]
+    fn the_audit_log_keeps_short_names_of_known_paths_and_the_start_of_others() {
+        let kept = |path: &str| audited_path(&Method::POST, path);
+        let export = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
+        for path in ["/api/v1/tokens/ci/revoke", "/api/v1/nodes/2/drain", TENANTS, "/logs/_bulk", "/nowhere", export] {
+            assert_eq!(kept(path), path);
+        }
+        assert_eq!(kept("/v1/input/key"), "/v1/(hidden)");
+        assert_eq!(kept(&format!("/api/v1/tokens/{}/revoke", "%6d".repeat(9))), "/api/v1/tokens/(hidden)/revoke");
     }
 }

@@ -18,8 +18,8 @@ use millpond::access::AccessError;
 use millpond::limits;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::guard::Pass;
 use super::intake::Refused;
+use super::pass::Pass;
 
 /// The subprotocol that a node chooses where it is offered.
 const PROTOCOL: &str = "millpond";

@@ -2,9 +2,10 @@
 //! it leads.
 //!
 //! It is asked for by `Method::Report`, with an empty body, and answered in MessagePack. What follows from it is decided
-//! in `plan.rs`.
+//! in `plan.rs`. A second MessagePack value may follow the report: its [`StateAge`]. Builds that do not know it do not read on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::consensus::Role;
@@ -27,6 +28,18 @@ pub struct NodeReport {
     pub given_up: BTreeMap<ShardId, ReplicaId>,
     /// The groups that it leads.
     pub led: Vec<Led>,
+    /// How current its cluster state is, if it has ever confirmed that.
+    #[serde(skip)]
+    pub state: Option<StateAge>,
+}
+
+/// How current the cluster state of a node is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateAge {
+    /// The last entry of the metadata group that the node has applied.
+    pub applied: Index,
+    /// The state includes every command that was committed this long ago.
+    pub age: Duration,
 }
 
 /// One group, as its leader sees it.
@@ -72,7 +85,12 @@ impl NodeReport {
             let down = site.board.replica(standing.shard)?.record().state() == ActorState::Down;
             Some((standing.shard, standing.replica.filter(|_| down && standing.phase == Phase::Down)?))
         };
+        let state = site
+            .board
+            .confirmation()
+            .map(|last| StateAge { applied: site.board.cluster().borrow().applied(), age: last.as_of.elapsed() });
         Self {
+            state,
             has_room: site.board.takes_ingest().is_ok(),
             bytes: standings.iter().map(|standing| standing.segment_bytes).sum(),
             given_up: standings.iter().filter_map(given_up).collect(),
@@ -80,14 +98,25 @@ impl NodeReport {
         }
     }
 
+    /// How current the cluster state of this node is; `None` unless it leads the metadata group.
+    pub fn leader_state(&self) -> Option<StateAge> {
+        let led = self.led.iter().find(|led| led.shard == ShardId::METADATA)?;
+        // An older build reports no age. Its word is good enough: a leader that loses its majority steps down within two
+        // election timeouts.
+        Some(self.state.unwrap_or(StateAge { applied: led.committed, age: Duration::ZERO }))
+    }
+
     /// The bytes that travel.
     pub fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("plain data always encodes").into()
+        let parts = [rmp_serde::to_vec(self), rmp_serde::to_vec(&self.state)];
+        parts.map(|part| part.expect("plain data always encodes")).concat().into()
     }
 
     /// Reads what [`Self::encode`] wrote; `None` for anything else.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        rmp_serde::from_slice(bytes).ok()
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let report = rmp_serde::from_read(&mut bytes).ok()?;
+        let state = if bytes.is_empty() { None } else { rmp_serde::from_slice(bytes).ok()? };
+        Some(Self { state, ..report })
     }
 }
 
@@ -148,8 +177,13 @@ mod tests {
             peers: vec![peer, Peer { replica: ReplicaId(6), active: false, caught_up: false, ..peer }],
         };
         let given_up = BTreeMap::from([(ShardId(1), ReplicaId(9))]);
-        let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()] };
-        assert_eq!(NodeReport::decode(&report.encode()), Some(report));
+        let state = Some(StateAge { applied: Index(9), age: Duration::from_millis(1_200) });
+        let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
+        assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
+        // Older builds write the first value alone, and read with `from_slice`.
+        let older = NodeReport { state: None, ..report.clone() };
+        assert_eq!(NodeReport::decode(&rmp_serde::to_vec(&older).unwrap()).as_ref(), Some(&older));
+        assert_eq!(rmp_serde::from_slice::<NodeReport>(&report.encode()).unwrap(), older);
         assert_eq!((led.live().len(), led.caught_up()), (2, BTreeSet::from([ReplicaId(7)])));
         assert_eq!(NodeReport::decode(b"no"), None);
     }

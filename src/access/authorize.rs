@@ -1,0 +1,97 @@
+//! Decides whether an identity may perform an operation. No identity may grant or change more than it holds.
+//!
+//! An identity is *restricted* if it is bound to tenants or limited by a selector. It may look at the cluster if it has the role for
+//! that, but it may not change the cluster: a backup, a restore or a new node reaches the records of every tenant.
+
+use super::{AUDIT_TENANT, AccessError, Grant, Identity, Role, TenantLimits, Token};
+
+/// What a request asks for.
+#[derive(Clone, Copy, Debug)]
+pub enum Operation<'a> {
+    /// Use a role within the identity's own tenants and streams, or read the state of the cluster.
+    Use(Role),
+    /// Use a role on the whole cluster.
+    ClusterWide(Role),
+    /// Create this token.
+    CreateToken(&'a Token),
+    /// List or revoke a token. `None` if there is no token of the name that was given.
+    ManageToken(Option<&'a Token>),
+    /// Read the limits of this tenant.
+    SeeLimits(&'a str),
+    /// Replace the limits of a tenant.
+    SetLimits {
+        /// The tenant.
+        tenant: &'a str,
+        /// Its current limits.
+        before: TenantLimits,
+        /// Its new limits.
+        after: TenantLimits,
+    },
+}
+
+impl Grant {
+    /// Whether it is bound to tenants or limited by a selector.
+    pub fn is_restricted(&self) -> bool {
+        !self.tenants.is_empty() || !self.matchers.is_empty()
+    }
+
+    /// Whether `other` reaches only tenants and streams that this grant reaches.
+    ///
+    /// Selectors are compared matcher by matcher, so a narrower selector that is written differently is not recognized.
+    fn contains(&self, other: &Self) -> bool {
+        let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
+        // A selector does not limit what is sent.
+        let only_sends = other.roles.iter().all(|role| *role == Role::Write);
+        tenants && (only_sends || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
+    }
+}
+
+impl Identity {
+    /// Decides whether this identity may perform the operation.
+    ///
+    /// # Errors
+    /// What the identity lacks.
+    pub fn authorize(&self, operation: Operation<'_>) -> Result<(), AccessError> {
+        let name = || self.name.to_string();
+        let require = |holds: bool, error: &dyn Fn() -> AccessError| if holds { Ok(()) } else { Err(error()) };
+        match operation {
+            Operation::Use(role) => require(self.has(role), &|| AccessError::Role { name: name(), role }),
+            Operation::ClusterWide(role) => {
+                self.authorize(Operation::Use(role))?;
+                require(!self.grant.is_restricted(), &|| AccessError::Restricted { name: name() })
+            }
+            // An admin has every role, so the roles of the token need no check.
+            Operation::CreateToken(token) => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                require(self.grant.contains(&token.grant), &|| AccessError::WiderToken { name: name() })?;
+                match self.expires {
+                    Some(own) if token.expires.is_none_or(|expires| expires > own) => {
+                        let seconds = own.saturating_sub(token.created) / 1_000_000_000;
+                        Err(AccessError::LongerToken { name: name(), seconds })
+                    }
+                    Some(_) | None => Ok(()),
+                }
+            }
+            // A restricted admin gets the same error for a token that does not exist as for one of another tenant.
+            Operation::ManageToken(token) => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                let is_own = token.is_some_and(|token| self.grant.contains(&token.grant));
+                require(is_own || !self.grant.is_restricted(), &|| AccessError::OtherToken { name: name() })
+            }
+            Operation::SeeLimits(tenant) => {
+                self.authorize(Operation::Use(Role::Operate))?;
+                self.may_touch(tenant)
+            }
+            Operation::SetLimits { tenant, before, after } => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                self.may_touch(tenant)?;
+                // Limits apply to streams outside a selector too, and a limit on the audit log hides or delays its records.
+                if self.is_narrowed() || tenant == AUDIT_TENANT {
+                    return self.authorize(Operation::ClusterWide(Role::Admin));
+                }
+                let allowed = !self.grant.is_restricted() || after.is_within(&before);
+                require(allowed, &|| AccessError::HigherLimits { name: name() })
+            }
+        }
+    }
+}

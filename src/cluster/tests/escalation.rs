@@ -1,0 +1,172 @@
+//! A principal performs drawn operations, with its own credential and with every token that it creates. It must not end with more
+//! access than it started with, nor change what belongs to others.
+//!
+//! Operations are decided as the routes decide them. Access is measured by probing, not by the comparison of grants under test.
+
+use proptest::collection::{btree_set, vec};
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
+use proptest::test_runner::RngSeed;
+
+use super::{apply, placed_on};
+use crate::access::{AUDIT_TENANT, Grant, Identity, Operation, Role, TenantLimits, Token, TokenHash};
+use crate::cluster::{Applied, Cluster, Command};
+use crate::id::{Level, NodeId};
+use crate::matcher::{MatchOp, Matcher};
+
+const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
+/// No grant names this tenant.
+const UNNAMED: &str = "c";
+const LABELS: [&str; 2] = ["team", "app"];
+/// The labels that each stream has, all with the value `x`.
+const STREAMS: [&[&str]; 4] = [&[], &["team"], &["app"], &LABELS];
+const TIMES: [i64; 4] = [0, 10, 20, i64::MAX - 1];
+
+/// One thing that a credential can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Power {
+    Sends(&'static str),
+    Reads(&'static str, &'static [&'static str]),
+    Has(Role),
+    ClusterWide(Role),
+}
+
+fn powers(identity: &Identity) -> Vec<Power> {
+    let may = |operation| identity.authorize(operation).is_ok();
+    let mut powers = Vec::new();
+    for tenant in TENANTS.into_iter().chain([UNNAMED]) {
+        if may(Operation::Use(Role::Write)) && identity.sends_for(Some(tenant)).is_ok() {
+            powers.push(Power::Sends(tenant));
+        }
+        if may(Operation::Use(Role::Read)) && identity.asks_of(Some(tenant)).is_ok() {
+            let is_seen = |stream: &&[&str]| identity.grant.matchers.iter().all(|one| stream.contains(&&*one.name));
+            powers.extend(
+                STREAMS.into_iter().filter(|stream| is_seen(stream)).map(|stream| Power::Reads(tenant, stream)),
+            );
+        }
+    }
+    for role in [Role::Operate, Role::Admin] {
+        powers.extend(may(Operation::Use(role)).then_some(Power::Has(role)));
+        powers.extend(may(Operation::ClusterWide(role)).then_some(Power::ClusterWide(role)));
+    }
+    powers
+}
+
+/// Whether a tenant with these limits can do something that it could not before.
+fn is_looser(before: TenantLimits, after: TenantLimits) -> bool {
+    let rose = |before: Option<u64>, after: Option<u64>| before.is_some() && (after.is_none() || after > before);
+    let burst = |limits: TenantLimits| limits.rate().map(|rate| rate.burst);
+    rose(before.rate_bytes, after.rate_bytes)
+        || rose(burst(before), burst(after))
+        || rose(before.retention_seconds, after.retention_seconds)
+}
+
+fn grant() -> impl Strategy<Value = Grant> {
+    // Most draws have an admin, since nobody else gets far.
+    let roles = prop_oneof![Just([Role::Admin].into()), btree_set(select(&Role::ALL[..]), 1..3)];
+    let labels = prop_oneof![Just(Vec::new()), subsequence(&LABELS[..], 1..=2)];
+    (roles, subsequence(&TENANTS[..], 0..=2), labels).prop_map(|(roles, tenants, labels)| {
+        let matcher = |name: &str| Matcher { name: name.to_owned(), op: MatchOp::Equal, value: "x".to_owned() };
+        let tenants = tenants.into_iter().map(str::to_owned).collect();
+        Grant { roles, tenants, matchers: labels.into_iter().map(matcher).collect() }
+    })
+}
+
+fn expiry() -> impl Strategy<Value = Option<i64>> {
+    option::of(select(&[5, 15, 25][..]))
+}
+
+fn command() -> impl Strategy<Value = Command> {
+    let name = || (0..6_u8).prop_map(|number| format!("token-{number}"));
+    let create = (any::<[u8; 32]>(), name(), grant(), expiry()).prop_map(|(hash, name, grant, expires)| {
+        Command::CreateToken { hash: TokenHash(hash), token: Token { name, grant, created: 0, expires } }
+    });
+    let limit = || option::of(select(&[1, 50, 5_000][..]));
+    let limits = (limit(), limit(), limit()).prop_map(|(rate_bytes, burst_bytes, retention_seconds)| TenantLimits {
+        rate_bytes,
+        burst_bytes,
+        retention_seconds,
+        ..TenantLimits::default()
+    });
+    let set = (select(&TENANTS[..]), option::of(limits))
+        .prop_map(|(tenant, limits)| Command::SetTenant { tenant: tenant.to_owned(), limits });
+    prop_oneof![
+        4 => create,
+        2 => name().prop_map(|name| Command::RevokeToken { name }),
+        3 => set,
+        1 => select(vec![Command::DrainNode { node: NodeId(4) }, Command::SetReplication { copies: 1 }]),
+    ]
+}
+
+fn holder(token: &Token) -> Identity {
+    Identity { name: token.name.as_str().into(), grant: token.grant.clone(), expires: token.expires }
+}
+
+/// Checks the difference that one command made against what the principal started with.
+fn check(principal: &Identity, before: &Cluster, after: &Cluster) -> Result<(), TestCaseError> {
+    let held = powers(principal);
+    let holds = |token: &Token| powers(&holder(token)).iter().all(|power| held.contains(power));
+    for (hash, token) in after.access.tokens.iter().filter(|(hash, _)| !before.access.tokens.contains_key(hash)) {
+        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "it created {token:?}");
+        for now in TIMES.into_iter().filter(|now| principal.expires.is_some_and(|expires| expires <= *now)) {
+            prop_assert!(after.access.identify(hash, now).is_err(), "{token:?} outlives its creator");
+        }
+    }
+    for (_, token) in before.access.tokens.iter().filter(|(hash, _)| !after.access.tokens.contains_key(hash)) {
+        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "it revoked {token:?}");
+    }
+    for tenant in TENANTS {
+        let [old, new] = [before, after].map(|cluster| cluster.access.tenants.get(tenant).copied().unwrap_or_default());
+        let owns = held.contains(&Power::Has(Role::Admin)) && held.contains(&Power::Reads(tenant, &[]));
+        let lowers_own = owns && tenant != AUDIT_TENANT && !is_looser(old, new);
+        let allowed = old == new || lowers_own || held.contains(&Power::ClusterWide(Role::Admin));
+        prop_assert!(allowed, "it changed the limits of {tenant} from {old:?} to {new:?}");
+    }
+    if (Cluster { access: before.access.clone(), applied: before.applied, ..after.clone() }) != *before {
+        let is_unrestricted = principal.grant.tenants.is_empty() && principal.grant.matchers.is_empty();
+        prop_assert!(is_unrestricted && held.contains(&Power::Has(Role::Operate)), "it changed the cluster");
+    }
+    Ok(())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 512,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn nobody_ends_with_more_access_than_it_started_with(
+        (grant, expires) in (grant(), expiry()),
+        of_others in vec(command(), 0..8),
+        own in vec((any::<prop::sample::Index>(), command()), 1..24),
+    ) {
+        let mut cluster = placed_on(4, 3);
+        for command in [Command::RaiseLevel { level: Level::ACCESS }].iter().chain(&of_others) {
+            apply(&mut cluster, command);
+        }
+        let principal = Identity { name: "principal".into(), grant, expires };
+        let mut credentials = vec![principal.clone()];
+        for (credential, command) in own {
+            if credential.get(&credentials).authorize(cluster.operation(&command)).is_err() {
+                continue;
+            }
+            let before = cluster.clone();
+            if let (Applied::AccessChanged, Command::CreateToken { token, .. }) = (apply(&mut cluster, &command), &command) {
+                credentials.push(holder(token));
+            }
+            check(&principal, &before, &cluster)?;
+        }
+    }
+
+    #[test]
+    fn an_admin_may_create_and_revoke_a_token_like_its_own(grant in grant(), expires in expiry()) {
+        let grant = Grant { roles: [Role::Admin].into(), ..grant };
+        let token = Token { name: "twin".to_owned(), grant, created: 0, expires };
+        prop_assert_eq!(holder(&token).authorize(Operation::CreateToken(&token)), Ok(()));
+        prop_assert_eq!(holder(&token).authorize(Operation::ManageToken(Some(&token))), Ok(()));
+    }
+}
