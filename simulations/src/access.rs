@@ -1,12 +1,14 @@
-//! Holds the cluster to who may do what, and how much: a token is good on every node or on none, as operators were told, and a tenant
-//! is never let send more than its rate and the burst times the nodes.
+//! Checks tokens and limits. Within the lease after a token was created or revoked, every node knows of it or refuses to judge tokens.
+//! A tenant never sends more than its rate and the burst times the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use millpond::access::{AccessError, Grant, Rate, Role, TenantLimits, Token, TokenHash};
+use millpond::access::{AccessError, Grant, Identity, Rate, Role, TenantLimits, Token, TokenHash};
 use millpond::cluster::Command;
+use millpond::id::NodeId;
+use millpond::limits::TOKEN_LEASE;
 use tokio::time::{Instant, sleep};
 
 use crate::draw::Dice;
@@ -24,8 +26,8 @@ pub struct Told(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Tokens that were given out, and whether somebody has begun to take them back, or has.
-    made: BTreeMap<u64, Revoked>,
+    /// The tokens that were created, whether they are revoked, and since when that is so.
+    made: BTreeMap<u64, (Revoked, Instant)>,
     /// Since when the tenant is limited.
     limited: Option<Instant>,
 }
@@ -61,7 +63,7 @@ impl Told {
 
     /// The command that takes one back; none while nobody was told that it was given out.
     pub(crate) fn revoke(&self, token: u64) -> Option<Command> {
-        *self.known().made.get_mut(&token)? = Revoked::Maybe;
+        *self.known().made.get_mut(&token)? = (Revoked::Maybe, Instant::now());
         Some(Command::RevokeToken { name: name(token) })
     }
 
@@ -76,9 +78,9 @@ impl Told {
         let mut known = self.known();
         let of = |name: &str| name.strip_prefix("token-").and_then(|token| token.parse().ok()).unwrap_or_default();
         if let Command::CreateToken { token, .. } = command {
-            known.made.insert(of(&token.name), Revoked::No);
+            known.made.insert(of(&token.name), (Revoked::No, Instant::now()));
         } else if let Command::RevokeToken { name } = command {
-            known.made.insert(of(name), Revoked::Yes);
+            known.made.insert(of(name), (Revoked::Yes, Instant::now()));
         } else if let Command::SetTenant { .. } = command {
             known.limited = Some(Instant::now());
         }
@@ -90,25 +92,51 @@ impl Told {
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             let cluster = up.site.board.cluster().borrow().clone();
             cluster.identity()?;
-            known.made.iter().find_map(|(token, revoked)| {
-                let judged = cluster.access().identify(&hash(*token), 1);
-                match (revoked, judged) {
-                    (Revoked::Yes, Ok(_)) => Some(format!("node {id} accepts token {token}, which was revoked")),
-                    (Revoked::No, Err(AccessError::Unknown)) => {
-                        Some(format!("node {id} does not know token {token}, which was given out"))
-                    }
-                    (_, _) => None,
+            known.made.iter().find_map(|(token, (revoked, _))| {
+                contradiction(id, *token, *revoked, &cluster.access().identify(&hash(*token), 1))
+            })
+        })
+    }
+
+    /// At any time, also during faults: a node that judges a token wrongly although the lease has passed since it changed.
+    fn wrong_past_lease(&self, nodes: &[Arc<Node>], observed: &Observed) -> Option<String> {
+        let known = self.known();
+        let settled = || known.made.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
+        nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
+            settled().find_map(|(token, (revoked, _))| {
+                let (board, hash) = (&up.site.board, hash(*token));
+                let judged = board.identify(&hash, 1);
+                let is_unaware =
+                    *revoked == Revoked::Yes && board.cluster().borrow().access().identify(&hash, 1).is_ok();
+                if is_unaware && judged == Err(AccessError::Stale) {
+                    observed.saw("revoked token refused by a stale node");
                 }
+                contradiction(id, *token, *revoked, &judged)
             })
         })
     }
 }
 
+fn contradiction(node: NodeId, token: u64, revoked: Revoked, judged: &Result<Identity, AccessError>) -> Option<String> {
+    match (revoked, judged) {
+        (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts token {token}, which was revoked")),
+        (Revoked::No, Err(AccessError::Unknown)) => {
+            Some(format!("node {node} does not know token {token}, which was given out"))
+        }
+        (_, _) => None,
+    }
+}
+
 /// Has the limited tenant send as much as it is let, through any node that can store something, for as long as it is waited for.
+/// Between its requests, checks how every node judges the tokens.
 pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: Arc<Told>, mut dice: Dice) {
     let (mut let_in, mut lives) = (0, BTreeSet::new());
     loop {
         sleep(Duration::from_millis(dice.between(1, PAUSE_MS))).await;
+        if let Some(wrong) = told.wrong_past_lease(&nodes, &observed) {
+            observed.violation(format_args!("access: {wrong}"));
+            return;
+        }
         let Some(since) = told.known().limited else { continue };
         let Some((id, up)) = Some(dice.pick(&nodes)).and_then(|node| Some((node.id, node.up()?))) else { continue };
         let board = &up.site.board;
