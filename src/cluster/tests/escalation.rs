@@ -8,12 +8,12 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use proptest::test_runner::RngSeed;
+use serde_json::{from_value, json};
 
 use super::{apply, placed_on};
 use crate::access::{AUDIT_TENANT, Grant, Identity, Operation, Role, TenantLimits, Token, TokenHash};
 use crate::cluster::{Applied, Cluster, Command};
 use crate::id::{Level, NodeId};
-use crate::matcher::{MatchOp, Matcher};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// No grant names this tenant.
@@ -67,7 +67,7 @@ fn grant() -> impl Strategy<Value = Grant> {
     let roles = prop_oneof![Just([Role::Admin].into()), btree_set(select(&Role::ALL[..]), 1..3)];
     let labels = prop_oneof![Just(Vec::new()), subsequence(&LABELS[..], 1..=2)];
     (roles, subsequence(&TENANTS[..], 0..=2), labels).prop_map(|(roles, tenants, labels)| {
-        let matcher = |name: &str| Matcher { name: name.to_owned(), op: MatchOp::Equal, value: "x".to_owned() };
+        let matcher = |name: &str| from_value(json!({"name": name, "op": "Equal", "value": "x"})).unwrap();
         let tenants = tenants.into_iter().map(str::to_owned).collect();
         Grant { roles, tenants, matchers: labels.into_iter().map(matcher).collect() }
     })
