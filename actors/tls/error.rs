@@ -101,8 +101,19 @@ pub fn in_words(error: &io::Error) -> Option<String> {
             heard(&[AlertDescription::BadCertificate, AlertDescription::CertificateUnknown]),
             "it does not accept the certificate of this node, which is not that of the node that should be there",
         ),
+        (is_invalid(|why| matches!(why, CertificateError::Revoked)), "its certificate was revoked"),
+        (
+            heard(&[AlertDescription::CertificateRevoked]),
+            "it does not accept the certificate of this node, which was revoked",
+        ),
         (matches!(error, Error::NoCertificatesPresented), "it showed no certificate"),
     ];
     let words = known.into_iter().find(|(is_it, _)| *is_it).map(|(_, words)| words.to_owned());
     Some(words.unwrap_or_else(|| error.to_string()))
+}
+
+/// Why this node refused the certificate of a peer; `None` if the error has another cause.
+pub fn refused_certificate(error: &io::Error) -> Option<String> {
+    let cause: &Error = error.get_ref()?.downcast_ref()?;
+    in_words(error).filter(|_| matches!(cause, Error::InvalidCertificate(_)))
 }

@@ -2,14 +2,20 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::sync::Arc;
 
 use millpond::config::TlsSettings;
 use rustls::RootCertStore;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Expiry, TlsError, shown};
+use super::revoked::{RevocationList, Unrevoked};
+use super::{Expiry, TlsError, Trusted, provider, shown};
 
 /// A file with the authorities of a whole system has a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -49,16 +55,55 @@ fn expiry(file: &str, certificates: &[CertificateDer<'_>]) -> Result<Expiry, Tls
     Ok(Expiry { file: file.to_owned(), at })
 }
 
-/// Those who vouch for others.
-pub(super) fn authority(file: &str) -> Result<(RootCertStore, Expiry), TlsError> {
-    let certificates = certificates(file, &read(file)?)?;
-    let expiry = expiry(file, &certificates)?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates {
-        let refused = |why: rustls::Error| TlsError::Authority { file: file.to_owned(), why: why.to_string() };
-        roots.add(certificate).map_err(refused)?;
+/// The file of the authorities: their certificates, and any number of revocation lists.
+pub(super) struct Authorities {
+    file: String,
+    roots: Arc<RootCertStore>,
+    lists: Arc<[RevocationList]>,
+    expiry: Expiry,
+}
+
+impl Authorities {
+    pub(super) fn read(file: &str) -> Result<Self, TlsError> {
+        let bytes = read(file)?;
+        let certificates = certificates(file, &bytes)?;
+        let expiry = expiry(file, &certificates)?;
+        let mut roots = RootCertStore::empty();
+        for certificate in certificates {
+            roots.add(certificate).map_err(|why| unusable(file, why))?;
+        }
+        let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).map(|der| RevocationList::parse(&der.ok()?));
+        let why = "a revocation list in it is damaged: copy the file again".to_owned();
+        let lists = lists.collect::<Option<_>>().ok_or(TlsError::Damaged { file: file.to_owned(), why })?;
+        Ok(Self { file: file.to_owned(), roots: Arc::new(roots), lists, expiry })
     }
-    Ok((roots, expiry))
+
+    pub(super) fn expiry(&self) -> Expiry {
+        self.expiry.clone()
+    }
+
+    pub(super) fn trusted(&self) -> Trusted {
+        Trusted { authorities: self.roots.len(), revoked: self.lists.iter().map(|list| list.serials.len()).sum() }
+    }
+
+    /// The verifier of peers that connect. Unless a certificate is `required`, they may show none.
+    pub(super) fn of_clients(&self, required: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        let builder = if required { builder } else { builder.allow_unauthenticated() };
+        let inner = builder.build().map_err(|why| unusable(&self.file, why))?;
+        Ok(Arc::new(Unrevoked { inner, lists: Arc::clone(&self.lists) }))
+    }
+
+    /// The verifier of peers that are dialled.
+    pub(super) fn of_servers(&self) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
+        let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        let inner: Arc<dyn ServerCertVerifier> = builder.build().map_err(|why| unusable(&self.file, why))?;
+        Ok(Arc::new(Unrevoked { inner, lists: Arc::clone(&self.lists) }))
+    }
+}
+
+fn unusable(file: &str, why: impl ToString) -> TlsError {
+    TlsError::Authority { file: file.to_owned(), why: why.to_string() }
 }
 
 /// What is shown to others, with its key.

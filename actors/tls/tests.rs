@@ -1,10 +1,13 @@
 use std::fs;
 use std::path::PathBuf;
 
-use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
 use rustls::pki_types::pem::PemObject as _;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::*;
 
@@ -29,12 +32,41 @@ impl Authority {
     }
 
     fn write(&self, file: &str, names: &[&str]) {
+        self.write_numbered(file, names, 1);
+    }
+
+    fn write_numbered(&self, file: &str, names: &[&str], serial: u64) {
         let mut params =
             CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
+        (params.serial_number, params.use_authority_key_identifier_extension) = (Some(serial.into()), true);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().unwrap();
         fs::write(self.file(&format!("{file}.pem")), params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
         fs::write(self.file(&format!("{file}.key")), key.serialize_pem()).unwrap();
+    }
+
+    /// A revocation list whose `nextUpdate` has passed, as that of an outside authority soon does.
+    fn revoking(&self, serial: u64) -> String {
+        let (this_update, next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 2, 1));
+        let (serial_number, revocation_time) = (serial.into(), this_update);
+        let revoked = RevokedCertParams { serial_number, revocation_time, reason_code: None, invalidity_date: None };
+        let params = CertificateRevocationListParams {
+            this_update,
+            next_update,
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        params.signed_by(&self.issuer).unwrap().pem().unwrap()
+    }
+
+    fn text(&self) -> String {
+        fs::read_to_string(self.file("authority.pem")).unwrap()
+    }
+
+    fn append(&self, text: &str) {
+        fs::write(self.file("authority.pem"), self.text() + text).unwrap();
     }
 
     /// What a node speaks with that has this file.
@@ -94,7 +126,7 @@ fn files_are_read_again_when_they_change_and_left_while_they_do_not_fit() {
     let authority = Authority::new();
     authority.write("one", &["node-1.logs.millpond"]);
     let tls = authority.node("one").unwrap();
-    assert!(!tls.read_again().unwrap());
+    assert_eq!(tls.read_again().unwrap(), None);
     let key = fs::read(authority.file("one.key")).unwrap();
     authority.write("one", &["node-1.logs.millpond"]);
     let new = fs::read(authority.file("one.key")).unwrap();
@@ -102,7 +134,7 @@ fn files_are_read_again_when_they_change_and_left_while_they_do_not_fit() {
     let error = tls.read_again().unwrap_err();
     assert!(matches!(error, TlsError::Unfit { .. }), "{error}");
     fs::write(authority.file("one.key"), new).unwrap();
-    assert!(tls.read_again().unwrap() && !tls.read_again().unwrap());
+    assert_eq!([tls.read_again().unwrap(), tls.read_again().unwrap()], [Some(0), None]);
 }
 
 #[test]
@@ -124,8 +156,82 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
         refused("authority.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
             .contains("cannot be read")
     );
+    let damaged = authority.text() + "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
+    assert!(refused("authority.pem", &damaged).contains("a revocation list in it is damaged"));
     assert!(authority.node("two").unwrap_err().to_string().contains("two.pem: No such file"));
     let certificate = CertificateDer::from_pem_file(authority.file("one.pem")).unwrap();
     let names = shown::names(&certificate);
     assert_eq!(names.first().map(String::as_str), Some("node-1.logs.millpond"));
+}
+
+/// Nodes 1 and 2 of an authority. Each has its number as the serial number of its certificate.
+fn pair(authority: &Authority) -> (Tls, Tls) {
+    authority.write_numbered("one", &["node-1.logs.millpond"], 1);
+    authority.write_numbered("two", &["node-2.logs.millpond"], 2);
+    (authority.node("one").unwrap(), authority.node("two").unwrap())
+}
+
+async fn connected(one: &Tls, two: &Tls) -> (Session<DuplexStream>, Session<DuplexStream>) {
+    let (near, far) = tokio::io::duplex(1 << 16);
+    tokio::try_join!(one.dial(NodeId(2), near), two.accept_node(far)).unwrap()
+}
+
+#[tokio::test]
+async fn a_revocation_wakes_and_ends_an_idle_connection_and_refuses_the_next() {
+    for revoked in [1, 2] {
+        let authority = Authority::new();
+        let (one, two) = pair(&authority);
+        let (dialled, accepted) = connected(&one, &two).await;
+        let (judge, mut session, _other) =
+            if revoked == 1 { (&two, accepted, dialled) } else { (&one, dialled, accepted) };
+        let reader = tokio::spawn(async move { (session.read_u8().await, session.write_u8(1).await) });
+        tokio::task::yield_now().await;
+        authority.append(&authority.revoking(9));
+        assert_eq!(judge.read_again().unwrap(), Some(0), "another certificate was revoked");
+        authority.append(&authority.revoking(revoked));
+        assert_eq!(judge.read_again().unwrap(), Some(1));
+        let (read, written) = reader.await.unwrap();
+        assert_eq!(refused_certificate(&read.unwrap_err()).as_deref(), Some("its certificate was revoked"));
+        assert!(written.is_err());
+        assert_eq!(meet(&one, &two).await, (false, false));
+        assert_eq!(judge.trusted(), Trusted { authorities: 1, revoked: 2 });
+    }
+}
+
+#[tokio::test]
+async fn a_list_revokes_nothing_of_another_authority_with_the_same_name_and_serial_number() {
+    let (ours, namesake) = (Authority::new(), Authority::new());
+    let (one, two) = pair(&ours);
+    ours.append(&(namesake.text() + &namesake.revoking(1)));
+    two.read_again().unwrap();
+    assert_eq!(meet(&one, &two).await, (true, true));
+    ours.append(&ours.revoking(1));
+    two.read_again().unwrap();
+    assert_eq!(meet(&one, &two).await, (false, false));
+}
+
+#[tokio::test]
+async fn removing_an_authority_ends_the_connections_of_its_certificates() {
+    let (old, new) = (Authority::new(), Authority::new());
+    let (one, two) = pair(&old);
+    let (_dialled, mut accepted) = connected(&one, &two).await;
+    old.append(&new.text());
+    assert_eq!(two.read_again().unwrap(), Some(0));
+    fs::write(old.file("authority.pem"), new.text()).unwrap();
+    assert_eq!(two.read_again().unwrap(), Some(1));
+    let why = refused_certificate(&accepted.read_u8().await.unwrap_err());
+    assert_eq!(why.as_deref(), Some("its certificate is of another authority"));
+}
+
+#[tokio::test]
+async fn a_revocation_during_the_handshake_ends_the_connection() {
+    let authority = Authority::new();
+    let (one, two) = pair(&authority);
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let mut accepting = std::pin::pin!(two.accept_node(far));
+    assert!(futures_util::FutureExt::now_or_never(accepting.as_mut()).is_none());
+    authority.append(&authority.revoking(1));
+    assert_eq!(two.read_again().unwrap(), Some(0));
+    let (_dialled, mut accepted) = tokio::try_join!(one.dial(NodeId(2), near), accepting).unwrap();
+    assert!(accepted.write_u8(1).await.is_err());
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use millpond::limits;
 use tokio::time::Instant;
 
-use super::{Expiry, Tls, TlsError};
+use super::{Expiry, Tls, TlsError, Trusted};
 use crate::env::{Env, Lane};
 use crate::metrics::Metrics;
 use crate::supervision::{Actor, ActorError, Own};
@@ -21,8 +21,8 @@ const DAY: i64 = 86_400;
 pub enum CertificatesMessage {
     /// Look again.
     Look,
-    /// Whether the files have changed, or why they cannot be used.
-    Read(Result<bool, TlsError>),
+    /// How many connections were ended if the files have changed, or why the files cannot be used.
+    Read(Result<Option<usize>, TlsError>),
 }
 
 /// Watches the files.
@@ -96,11 +96,11 @@ impl Actor for Certificates {
 }
 
 impl CertificatesState {
-    fn read(&mut self, outcome: Result<bool, TlsError>) {
+    fn read(&mut self, outcome: Result<Option<usize>, TlsError>) {
         let wrong = match outcome {
             Ok(changed) => {
-                if changed {
-                    tracing::info!("certificates have changed: new connections go by the new ones");
+                if let Some(connections_ended) = changed {
+                    tracing::info!(connections_ended, "certificates have changed: the new files are in use");
                     self.announced.clear();
                 }
                 None
@@ -116,6 +116,9 @@ impl CertificatesState {
     /// Shows the certificate that expires first, and says it in the log once a day where it is soon.
     fn announce(&mut self, myself: &Own<CertificatesMessage>) {
         let now = self.arguments.env.clock.now() / 1_000_000_000;
+        let Trusted { authorities, revoked } = self.arguments.tls.trusted();
+        myself.detail("authorities", authorities);
+        myself.detail("revoked", revoked);
         let mut expiries = self.arguments.tls.expiries();
         expiries.sort_by_key(|expiry| expiry.at);
         if let Some(Expiry { file, at }) = expiries.first() {
@@ -128,7 +131,11 @@ impl CertificatesState {
             if said || left > i64::try_from(limits::CERTIFICATE_WARNING.as_secs()).unwrap_or(i64::MAX) {
                 continue;
             }
-            let next = "`millpond certs renew` makes new ones, which nodes read by themselves";
+            let next = if file == self.arguments.tls.settings.authority {
+                "`millpond certs rotate` replaces the authority"
+            } else {
+                "`millpond certs renew` makes new ones, which nodes read by themselves"
+            };
             if left < 0 {
                 tracing::error!(file, "a certificate has expired, and others refuse it; {next}");
             } else {

@@ -6,9 +6,8 @@ use std::task::{Context, Poll};
 
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::TlsStream;
 
-use super::shown;
+use super::{Session, shown};
 
 /// What two ends are connected by.
 #[derive(Debug)]
@@ -16,7 +15,7 @@ pub enum Wire<S> {
     /// The stream itself.
     Plain(S),
     /// TLS.
-    Tls(Box<TlsStream<S>>),
+    Tls(Box<Session<S>>),
 }
 
 impl<S> Wire<S> {

@@ -277,7 +277,7 @@ async fn reach(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<Wire<Tc
     let stream = connect(address).await?;
     let Some(tls) = tls.filter(|tls| tls.of_nodes() != TlsMode::Off) else { return Ok(Wire::Plain(stream)) };
     match tls.dial(peer, stream).await {
-        Ok(stream) => Ok(Wire::Tls(Box::new(stream.into()))),
+        Ok(stream) => Ok(Wire::Tls(Box::new(stream))),
         Err(error) if tls.of_nodes() == TlsMode::Both && !is_of_certificates(&error) => {
             Ok(Wire::Plain(connect(address).await?))
         }
@@ -339,7 +339,7 @@ async fn greet(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<Wire<TcpSt
     stream.peek(&mut first).await?;
     if first[0] == tls::FIRST_BYTE {
         let stream = tls.accept_node(stream).await.map_err(of_tls)?;
-        return Ok(Ok(Wire::Tls(Box::new(stream.into()))));
+        return Ok(Ok(Wire::Tls(Box::new(stream))));
     }
     Ok(if tls.of_nodes() == TlsMode::Only { Err(stream) } else { Ok(Wire::Plain(stream)) })
 }

@@ -132,16 +132,19 @@ impl Caller {
         &self,
         stream: Shared,
         tls: Option<&Tls>,
+        entrance: &Entrance,
         closing: &mut watch::Receiver<bool>,
     ) -> Option<(Wire<Shared>, bool)> {
         let tls = tls.filter(|tls| tls.of_clients() != TlsMode::Off);
+        // A client that is refused may be gone before its address can be read.
+        let from = self.socket().peer_addr().ok().map(|from| from.ip());
         let greeting = async {
             let mut first = [0; HTTP2_BEGINS.len()];
             let came = self.socket().peek(&mut first).await?;
             match tls {
                 Some(tls) if came == 0 || first[0] == tls::FIRST_BYTE => {
                     self.speaks_tls.store(true, Ordering::Relaxed);
-                    let wire = Wire::Tls(Box::new(tls.accept_client(stream).await?.into()));
+                    let wire = Wire::Tls(Box::new(tls.accept_client(stream).await?));
                     let has_streams = wire.has_streams();
                     Ok((wire, has_streams))
                 }
@@ -165,6 +168,9 @@ impl Caller {
             }
             Err(error) => {
                 self.say(SPEAKS_PLAIN);
+                if let (Some(why), Some(from)) = (tls::refused_certificate(&error), from) {
+                    entrance.turned_away("https", from, &why);
+                }
                 tracing::debug!(%error, "a client was not greeted");
                 None
             }
@@ -185,7 +191,7 @@ impl Caller {
     ) {
         let Taken { accepted, place } = taken;
         let stream = Shared::new(Arc::clone(&self), said, place);
-        let Some((wire, has_streams)) = self.greet(stream, tls.as_ref(), &mut closing).await else { return };
+        let Some((wire, has_streams)) = self.greet(stream, tls.as_ref(), &entrance, &mut closing).await else { return };
         let whence =
             Arc::new(Whence { address: self.socket().peer_addr().ok().map(|from| from.ip()), names: wire.names() });
         let caller = Arc::clone(&self);

@@ -1,0 +1,141 @@
+//! Open TLS connections, which end when the certificate of their peer is revoked or its authority is removed.
+//!
+//! Every protocol reads and writes through a [`Session`], so none of them has to know about revocation.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::task::{Context, Poll};
+
+use futures_util::task::AtomicWaker;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CommonState, Error};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::TlsStream;
+
+use super::Material;
+
+/// The certificates that a peer showed, and whether they are still trusted.
+#[derive(Debug)]
+pub(super) struct Peer {
+    chain: Vec<CertificateDer<'static>>,
+    /// The name under which this node dialled it; `None` if the peer connected.
+    dialled: Option<ServerName<'static>>,
+    /// The chain is verified again as of this time: otherwise renewing one node would cut it off from peers that have expired since.
+    since: UnixTime,
+    refused: OnceLock<Error>,
+    /// Reads and writes may wait in different tasks.
+    reader: AtomicWaker,
+    writer: AtomicWaker,
+}
+
+impl Peer {
+    /// Verifies the chain again, and ends the connection if it is no longer trusted. Returns whether this call ended it.
+    pub(super) fn review(&self, material: &Material) -> bool {
+        let Some((end, intermediates)) = self.chain.split_first() else { return false };
+        let verified = match &self.dialled {
+            Some(name) => material.servers.verify_server_cert(end, intermediates, name, &[], self.since).map(drop),
+            None => material.clients.verify_client_cert(end, intermediates, self.since).map(drop),
+        };
+        let Err(why) = verified else { return false };
+        let ended = self.refused.set(why).is_ok();
+        self.reader.wake();
+        self.writer.wake();
+        ended
+    }
+
+    fn check(&self, waker: &AtomicWaker, cx: &Context<'_>) -> io::Result<()> {
+        waker.register(cx.waker());
+        self.refused.get().map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::PermissionDenied, why.clone())))
+    }
+}
+
+/// The peers of all open connections that showed a certificate.
+#[derive(Debug, Default)]
+pub(super) struct Peers(Mutex<Vec<Weak<Peer>>>);
+
+impl Peers {
+    fn locked(&self) -> MutexGuard<'_, Vec<Weak<Peer>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn add(&self, peer: &Arc<Peer>) {
+        let mut peers = self.locked();
+        // Closed connections are dropped before the list grows, so it stays proportional to the open ones.
+        if peers.len() == peers.capacity() {
+            peers.retain(|peer| peer.strong_count() > 0);
+            let open = peers.len();
+            peers.reserve(open);
+        }
+        peers.push(Arc::downgrade(peer));
+    }
+
+    /// Ends the connections that new files do not allow, and returns their number.
+    pub(super) fn review(&self, material: &Material) -> usize {
+        let open: Vec<Arc<Peer>> = self.locked().iter().filter_map(Weak::upgrade).collect();
+        open.iter().filter(|peer| peer.review(material)).count()
+    }
+}
+
+/// A TLS connection after its handshake. Reads and writes fail once its peer is no longer trusted.
+#[derive(Debug)]
+pub struct Session<S> {
+    stream: TlsStream<S>,
+    /// `None` if the peer showed no certificate.
+    pub(super) peer: Option<Arc<Peer>>,
+}
+
+impl<S> Session<S> {
+    pub(super) fn new(stream: TlsStream<S>, dialled: Option<ServerName<'static>>) -> Self {
+        let peer = stream.get_ref().1.peer_certificates().map(|chain| {
+            let (refused, reader, writer) = Default::default();
+            Arc::new(Peer { chain: chain.to_vec(), dialled, since: UnixTime::now(), refused, reader, writer })
+        });
+        Self { stream, peer }
+    }
+
+    pub(super) fn get_ref(&self) -> (&S, &CommonState) {
+        self.stream.get_ref()
+    }
+
+    fn may_write(&self, cx: &Context<'_>) -> io::Result<()> {
+        self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.writer, cx))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Session<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.peer.as_ref().map_or(Ok(()), |peer| peer.check(&peer.reader, cx))?;
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Session<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.may_write(cx)?;
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.may_write(cx)?;
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_write(cx)?;
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_write(cx)?;
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
