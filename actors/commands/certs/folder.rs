@@ -1,19 +1,30 @@
-//! The folder that certificates and keys are in.
+//! The directory of certificates and keys.
+//!
+//! ```text
+//! authority.pem, authority.key    the trusted authorities with their revocation lists; the key of the one that signs
+//! NAME.pem, NAME.key              of a node or a role
+//! replaced/NAME-TAG.pem           an earlier certificate, kept so that it can be revoked
+//! replaced/authority-TAG.key      the key of a former authority, from `certs rotate` until `certs retire`
+//! ```
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
-use millpond_actors::tls::shown;
+use anyhow::{Context as _, Result, bail, ensure};
+use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::issue::{self, Whose};
+use super::authorities::{Authorities, has_signed};
+use super::issue::{self, Signer, Whose};
+use crate::commands::now;
 
 const FOLDER: &str = "tls";
+const REPLACED: &str = "replaced";
 const AUTHORITY: &str = "authority";
 /// Others must not read a key.
 const KEY_MODE: u32 = 0o600;
@@ -50,6 +61,39 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     written().with_context(|| format!("cannot write {}", path.display()))
 }
 
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn read_key(path: &Path) -> Result<KeyPair> {
+    KeyPair::from_pem(&read(path)?).with_context(|| format!("{} holds no private key in PEM", path.display()))
+}
+
+fn read_certificate(path: &Path) -> Result<CertificateDer<'static>> {
+    let found = CertificateDer::from_pem_slice(read(path)?.as_bytes()).ok();
+    found.with_context(|| format!("{} holds no certificate in PEM", path.display()))
+}
+
+/// The files of a directory that have this extension, sorted; none if there is no such directory.
+fn files_in(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+    if !directory.exists() {
+        return Ok(Vec::new());
+    }
+    let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|found| found == extension));
+    paths.sort();
+    Ok(paths)
+}
+
+/// A certificate and its file.
+pub(super) type Stored = (PathBuf, CertificateDer<'static>);
+
+fn certificates_in(directory: &Path) -> Result<Vec<Stored>> {
+    let paths = files_in(directory, "pem")?.into_iter();
+    Ok(paths.filter_map(|path| Some((path.clone(), read_certificate(&path).ok()?))).collect())
+}
+
 impl Folder {
     /// That beside a cluster file.
     pub(super) fn new(beside: &Path) -> Self {
@@ -68,14 +112,66 @@ impl Folder {
         Ok(Written { file, what: what.to_owned() })
     }
 
-    /// Whether there is an authority.
-    pub(super) fn has_authority(&self) -> bool {
-        self.files(AUTHORITY).0.exists()
+    /// Copies a file that is about to be overwritten into `replaced`.
+    fn keep(&self, path: &Path, name: &str, mode: u32) -> Result<PathBuf> {
+        let (text, directory) = (read(path)?, self.0.join(REPLACED));
+        fs::create_dir_all(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
+        let kept = directory.join(format!("{name}-{}", issue::tag(text.as_bytes())));
+        let kept = kept.with_extension(path.extension().unwrap_or_default());
+        write(&kept, &text, mode)?;
+        Ok(kept)
     }
 
-    /// Whether somebody has a certificate.
-    pub(super) fn has(&self, whose: &Whose) -> bool {
-        self.files(&whose.file).0.exists()
+    pub(super) fn authority_file(&self) -> PathBuf {
+        self.files(AUTHORITY).0
+    }
+
+    /// Whether there is an authority.
+    pub(super) fn has_authority(&self) -> bool {
+        self.authority_file().exists()
+    }
+
+    pub(super) fn authorities(&self) -> Result<Authorities> {
+        let (file, mut authorities) = (self.authority_file(), Authorities::default());
+        authorities.append(&read(&file)?).with_context(|| file.display().to_string())?;
+        Ok(authorities)
+    }
+
+    fn publish(&self, authorities: &Authorities, what: &str) -> Result<Written> {
+        write(&self.authority_file(), &authorities.to_string(), CERTIFICATE_MODE)?;
+        Ok(Written { file: self.authority_file(), what: what.to_owned() })
+    }
+
+    /// The authority that `authority.key` belongs to, wherever it stands in `authority.pem`.
+    fn signer(&self, authorities: &Authorities) -> Result<Signer> {
+        let (file, of_key) = self.files(AUTHORITY);
+        let key = read_key(&of_key)?;
+        let Some(certificate) = authorities.of_key(&key) else {
+            let (file, of_key) = (file.display(), of_key.display());
+            bail!("{of_key} belongs to no authority in {file}: add its certificate there, or put the right key back");
+        };
+        Signer::new(certificate.clone(), key)
+    }
+
+    /// The authorities that a rotation replaced and that are still trusted, each with the file of its key.
+    pub(super) fn former_signers(&self, authorities: &Authorities) -> Result<Vec<(PathBuf, Signer)>> {
+        // An interrupted rotation leaves a copy of the key that still signs.
+        let current = self.signer(authorities).ok().map(|signer| signer.certificate);
+        let mut found = Vec::new();
+        for path in files_in(&self.0.join(REPLACED), "key")? {
+            let key = read_key(&path)?;
+            if let Some(certificate) = authorities.of_key(&key).filter(|found| Some(*found) != current.as_ref()) {
+                found.push((path, Signer::new(certificate.clone(), key)?));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Whether a node or a role has a certificate that is not revoked.
+    pub(super) fn has(&self, whose: &Whose) -> Result<bool> {
+        let file = self.files(&whose.file).0;
+        let Ok(certificate) = read_certificate(&file) else { return Ok(file.exists()) };
+        Ok(self.authorities()?.revoked_at(&certificate).is_none())
     }
 
     /// Makes an authority.
@@ -83,28 +179,87 @@ impl Folder {
         self.put(AUTHORITY, issue::authority(cluster)?, "the authority; keep its key away from the nodes")
     }
 
-    /// Makes a certificate, also where there is one.
+    /// Makes a certificate. An earlier one goes to `replaced`.
     pub(super) fn issue(&self, whose: &Whose, days: u32) -> Result<Written> {
-        let (certificate, key) = self.files(AUTHORITY);
-        let read = |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
-        let (certificate, key) = (read(&certificate)?, read(&key)?);
-        self.put(&whose.file, issue::issue(whose, (&certificate, &key), days)?, &whose.what)
+        let issued = self.signer(&self.authorities()?)?.issue(whose, days)?;
+        let file = self.files(&whose.file).0;
+        if file.exists() {
+            self.keep(&file, &whose.file, CERTIFICATE_MODE)?;
+        }
+        self.put(&whose.file, issued, &whose.what)
     }
 
-    /// Every certificate: its file, its name, and when it expires, in seconds since the Unix epoch.
-    pub(super) fn certificates(&self) -> Result<Vec<(String, String, i64)>> {
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.0).with_context(|| format!("cannot read {self}"))? {
-            let path = entry?.path();
-            let Some(Ok(certificate)) =
-                path.extension().filter(|extension| *extension == "pem").map(|_| CertificateDer::from_pem_file(&path))
-            else {
-                continue;
+    /// Adds the certificates in these files to the revocation lists of their authorities: all of them, or none.
+    pub(super) fn revoke(&self, files: &[PathBuf]) -> Result<Written> {
+        let mut authorities = self.authorities()?;
+        let former = self.former_signers(&authorities)?.into_iter().map(|(_, signer)| signer);
+        let signers: Vec<Signer> = former.chain([self.signer(&authorities)?]).collect();
+        for file in files {
+            let (certificate, name) = (read_certificate(file)?, file.display());
+            ensure!(
+                authorities.certificates().all(|authority| *authority != certificate),
+                "{name} is an authority: replace it with `millpond certs rotate`"
+            );
+            let Some(signer) = signers.iter().find(|signer| has_signed(&signer.certificate, &certificate)) else {
+                bail!(
+                    "{name} was not signed with a key in {self}: have its authority revoke it, and append that authority's \
+                     revocation list to {}",
+                    self.authority_file().display()
+                );
             };
-            let name = shown::names(&certificate).into_iter().next().unwrap_or_default();
-            found.push((path.display().to_string(), name, shown::expires(&certificate).unwrap_or_default()));
+            let mut revoked = BTreeMap::from([(issue::serial(&certificate)?, now() / 1_000_000_000)]);
+            revoked.extend(authorities.take_revoked(&signer.certificate));
+            authorities.append(&signer.revocation_list(revoked)?)?;
         }
-        found.sort();
+        self.publish(&authorities, "with the revocation list; it takes effect on each node that gets this file")
+    }
+
+    /// Adds a new authority, which signs from now on. The former one stays trusted.
+    pub(super) fn rotate(&self, cluster: &str) -> Result<Vec<Written>> {
+        let (mut authorities, of_key) = (self.authorities()?, self.files(AUTHORITY).1);
+        // Without its key the former authority could not be told from an outside one, and would never be retired.
+        self.signer(&authorities)?;
+        let kept = self.keep(&of_key, AUTHORITY, KEY_MODE)?;
+        let (certificate, key) = issue::authority(cluster)?;
+        authorities.append(&certificate)?;
+        // In this order `authority.key` belongs to a trusted authority at every moment.
+        let published = self.publish(&authorities, "the former authority and the new one")?;
+        write(&of_key, &key, KEY_MODE)?;
+        let new = Written { file: of_key, what: "the key of the new authority".to_owned() };
+        Ok(vec![published, new, Written { file: kept, what: "the key of the former one".to_owned() }])
+    }
+
+    /// Removes the authorities that rotations replaced. Refuses while one of `holders` has a certificate of them.
+    pub(super) fn retire(&self, holders: &[Whose]) -> Result<Written> {
+        let mut authorities = self.authorities()?;
+        let former = self.former_signers(&authorities)?;
+        ensure!(!former.is_empty(), "{self} has no former authority: `millpond certs rotate` begins a rotation");
+        for whose in holders {
+            let file = self.files(&whose.file).0;
+            let certificate = read_certificate(&file)?;
+            ensure!(
+                !former.iter().any(|(_, signer)| has_signed(&signer.certificate, &certificate)),
+                "{} is still signed by the former authority: run `millpond certs renew` and copy its files first",
+                file.display()
+            );
+        }
+        former.iter().for_each(|(_, signer)| authorities.remove(&signer.certificate));
+        let published = self.publish(&authorities, "without the former authority; copy it to every node")?;
+        for (key, _) in former {
+            fs::remove_file(&key).with_context(|| format!("cannot remove {}", key.display()))?;
+        }
+        Ok(published)
+    }
+
+    /// The certificates of nodes and clients.
+    pub(super) fn certificates(&self) -> Result<Vec<Stored>> {
+        let mut found = certificates_in(&self.0)?;
+        found.retain(|(path, _)| *path != self.authority_file());
         Ok(found)
+    }
+
+    /// The certificates that newer ones replaced.
+    pub(super) fn replaced(&self) -> Result<Vec<Stored>> {
+        certificates_in(&self.0.join(REPLACED))
     }
 }

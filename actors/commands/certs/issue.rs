@@ -1,14 +1,18 @@
-//! What stands in a certificate.
+//! The content of certificates and revocation lists.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use millpond::config::{ClusterSettings, Host, Member};
 use millpond_actors::tls::{node_name, role_name};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, RevokedCertParams, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::parse_x509_certificate;
 
 const DAY: u64 = 86_400;
 /// Whoever trusts the authority would have to be told of another.
@@ -68,19 +72,73 @@ pub(super) fn authority(cluster: &str) -> Result<(String, String)> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     lasting(&mut params, AUTHORITY_DAYS);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    // Many TLS libraries find an issuer by name, so the old and the new authority of a rotation must not share one.
+    params.distinguished_name.push(DnType::OrganizationalUnitName, tag(key.public_key_raw()));
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// A certificate that an authority vouches for, and its key, in PEM.
-pub(super) fn issue(whose: &Whose, authority: (&str, &str), days: u32) -> Result<(String, String)> {
-    let (certificate, key) = authority;
-    let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
-    let mut params = CertificateParams::new(whose.names.clone())?;
-    params.distinguished_name.push(DnType::CommonName, whose.names.first().map_or("", String::as_str));
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.use_authority_key_identifier_extension = true;
-    lasting(&mut params, u64::from(days));
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    Ok((params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
+pub(super) fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A short name for a key or a certificate.
+pub(super) fn tag(bytes: &[u8]) -> String {
+    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(bytes))
+}
+
+/// The serial number of a certificate, as a revocation list has it.
+pub(super) fn serial(certificate: &[u8]) -> Result<Vec<u8>> {
+    Ok(parse_x509_certificate(certificate)?.1.serial.to_bytes_be())
+}
+
+/// An authority whose private key is at hand.
+#[derive(Debug)]
+pub(super) struct Signer {
+    pub(super) certificate: CertificateDer<'static>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Signer {
+    pub(super) fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self> {
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&certificate, key)?, certificate })
+    }
+
+    /// A new certificate and its key, in PEM.
+    pub(super) fn issue(&self, whose: &Whose, days: u32) -> Result<(String, String)> {
+        let mut params = CertificateParams::new(whose.names.clone())?;
+        params.distinguished_name.push(DnType::CommonName, whose.names.first().map_or("", String::as_str));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        lasting(&mut params, u64::from(days));
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
+    }
+
+    /// A revocation list in PEM, of serial numbers and the times of their revocation in seconds since the Unix epoch.
+    pub(super) fn revocation_list(&self, revoked: BTreeMap<Vec<u8>, i64>) -> Result<String> {
+        let (epoch, now) = (date_time_ymd(1970, 1, 1), SystemTime::now().duration_since(UNIX_EPOCH)?);
+        let entry = |(serial, at): (Vec<u8>, i64)| RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: epoch + Duration::from_secs(at.try_into().unwrap_or(0)),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        // The list must name the authority's key as its certificates do.
+        let (_, authority) = parse_x509_certificate(&self.certificate)?;
+        let key = authority.extensions().iter().find_map(|extension| {
+            let ParsedExtension::SubjectKeyIdentifier(key) = extension.parsed_extension() else { return None };
+            Some(KeyIdMethod::PreSpecified(key.0.to_vec()))
+        });
+        let params = CertificateRevocationListParams {
+            this_update: epoch + now.saturating_sub(Duration::from_secs(EARLIER)),
+            // No schedule reissues the list, so it lasts as long as an authority.
+            next_update: epoch + now + Duration::from_secs(AUTHORITY_DAYS * DAY),
+            crl_number: u64::try_from(now.as_millis())?.into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.into_iter().map(entry).collect(),
+            key_identifier_method: key.unwrap_or(KeyIdMethod::Sha256),
+        };
+        Ok(params.signed_by(&self.issuer)?.pem()?)
+    }
 }

@@ -1,8 +1,10 @@
 //! `millpond certs`: an authority of a cluster's own, and certificates for its nodes and for clients.
 
+mod authorities;
 mod cluster;
 mod folder;
 mod issue;
+mod list;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,7 +13,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
 use millpond::config::{ClusterFile, ClusterSettings};
-use millpond_actors::moment;
 
 use super::admin::table;
 use folder::{Folder, Written};
@@ -20,7 +21,7 @@ use issue::Whose;
 /// The file that all nodes have a copy of.
 const CLUSTER_FILE: &str = "cluster.toml";
 
-/// Make certificates for a cluster: an authority, the nodes, clients
+/// Make, renew and revoke the certificates of a cluster: its authority, nodes and clients
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"From an empty folder to three nodes that speak TLS:
   millpond certs create
@@ -43,6 +44,9 @@ enum Command {
     Create(Create),
     Client(Client),
     Renew(Renew),
+    Revoke(Revoke),
+    Rotate(Rotate),
+    Retire(Retire),
     List(List),
 }
 
@@ -102,7 +106,8 @@ struct Client {
 #[command(after_help = r#"Example:
   millpond certs renew && scp tls/node-1.* a.example:/etc/millpond/tls/
 
-Nodes read them within seconds, and need no restart."#)]
+Nodes read them within seconds, and need no restart. A revoked certificate is not renewed. The earlier certificates stay valid until
+they expire, and are kept in tls/replaced so that they can be revoked."#)]
 struct Renew {
     #[command(flatten)]
     place: Place,
@@ -110,7 +115,47 @@ struct Renew {
     life: Life,
 }
 
-/// Show the certificates in the folder, whose they are, and when they expire
+/// Revoke certificates: nodes refuse them, and close their connections
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs revoke tls/write.pem && scp tls/authority.pem a.example:/etc/millpond/tls/
+
+It adds a revocation list (CRL) to tls/authority.pem. Copy that file to every node: each reads it within seconds. For a certificate of
+another authority, append that authority's CRL to the file instead."#)]
+struct Revoke {
+    /// The certificates, in PEM
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Begin to replace the authority: add a new one, which signs from now on
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"The steps of a rotation:
+  millpond certs rotate      then copy tls/authority.pem to every node and client
+  millpond certs renew       then copy the new certificates and keys
+  millpond certs retire      then copy tls/authority.pem again
+
+Both authorities are trusted until the last step."#)]
+struct Rotate {
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Finish a rotation: remove the former authority
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs retire && scp tls/authority.pem a.example:/etc/millpond/tls/
+
+Nodes then refuse every certificate of the former authority, and close the connections that use one. Authorities that you added to
+tls/authority.pem yourself stay."#)]
+struct Retire {
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Show the certificates in the directory: whose they are, when they expire, and which are revoked
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
 struct List {
@@ -142,7 +187,10 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
         Command::Create(args) => create(&args)?,
         Command::Client(args) => client(&args)?,
         Command::Renew(args) => renew(&args)?,
-        Command::List(args) => list(&args)?,
+        Command::Revoke(args) => told(&[args.place.opened()?.revoke(&args.files)?])?,
+        Command::Rotate(args) => rotate(&args)?,
+        Command::Retire(args) => retire(&args)?,
+        Command::List(args) => table(&list::rows(&args.place.opened()?)?).iter().try_for_each(|line| say!("{line}"))?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -166,7 +214,7 @@ fn create(args: &Create) -> Result<()> {
     }
     let nodes = settings.nodes.iter().map(|node| Whose::node(&settings, node));
     for whose in nodes.chain([Whose::client(settings.name.as_str(), "admin")]) {
-        if !folder.has(&whose) {
+        if !folder.has(&whose)? {
             written.push(folder.issue(&whose, days)?);
         }
     }
@@ -196,21 +244,28 @@ fn client(args: &Client) -> Result<()> {
     told(&[args.place.opened()?.issue(&whose, args.life.days)?])
 }
 
+/// The nodes and roles that have a certificate which is not revoked.
+fn holders(settings: &ClusterSettings, folder: &Folder) -> Result<Vec<Whose>> {
+    let nodes = settings.nodes.iter().map(|node| Whose::node(settings, node));
+    let clients = Role::ALL.map(|role| Whose::client(settings.name.as_str(), role.as_str()));
+    let has = |whose: Whose| folder.has(&whose).map(|has| has.then_some(whose)).transpose();
+    nodes.chain(clients).filter_map(has).collect()
+}
+
 fn renew(args: &Renew) -> Result<()> {
     let (settings, folder) = (args.place.read()?, args.place.opened()?);
-    let nodes = settings.nodes.iter().map(|node| Whose::node(&settings, node));
-    let clients = Role::ALL.map(|role| Whose::client(settings.name.as_str(), role.as_str()));
-    let there: Vec<Whose> = nodes.chain(clients).filter(|whose| folder.has(whose)).collect();
-    let written = there.iter().map(|whose| folder.issue(whose, args.life.days)).collect::<Result<Vec<_>>>()?;
+    let holders = holders(&settings, &folder)?;
+    let written = holders.iter().map(|whose| folder.issue(whose, args.life.days)).collect::<Result<Vec<_>>>()?;
     ensure!(!written.is_empty(), "there are no certificates in {folder}: run `millpond certs create`");
     told(&written)
 }
 
-fn list(args: &List) -> Result<()> {
-    let mut rows = vec![["FILE", "NAME", "EXPIRES"].map(str::to_owned).to_vec()];
-    for (file, name, expires) in args.place.opened()?.certificates()? {
-        rows.push(vec![file, name, moment::format(expires.saturating_mul(1_000_000_000))]);
-    }
-    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
-    Ok(())
+fn rotate(args: &Rotate) -> Result<()> {
+    told(&args.place.opened()?.rotate(args.place.read()?.name.as_str())?)?;
+    Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
+}
+
+fn retire(args: &Retire) -> Result<()> {
+    let (settings, folder) = (args.place.read()?, args.place.opened()?);
+    told(&[folder.retire(&holders(&settings, &folder)?)?])
 }

@@ -1,0 +1,58 @@
+//! `millpond certs list`: the certificates in the directory, and whether nodes accept them.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::Result;
+use millpond_actors::moment;
+use millpond_actors::tls::shown;
+
+use super::authorities::{Authorities, has_signed};
+use super::folder::Folder;
+use super::issue::{hexadecimal, serial};
+use crate::commands::now;
+
+const SECOND: i64 = 1_000_000_000;
+
+fn time(seconds: i64) -> String {
+    moment::format(seconds.saturating_mul(SECOND))
+}
+
+fn row(file: &Path, certificate: &[u8], state: String) -> Vec<String> {
+    let name = shown::names(certificate).into_iter().next().unwrap_or_default();
+    vec![file.display().to_string(), name, time(shown::expires(certificate).unwrap_or_default()), state]
+}
+
+/// Why nodes refuse a certificate, revocation apart.
+fn flaw(authorities: &Authorities, certificate: &[u8]) -> Option<&'static str> {
+    if shown::expires(certificate).is_none_or(|expires| expires < now() / SECOND) {
+        return Some("expired");
+    }
+    (!authorities.certificates().any(|authority| has_signed(authority, certificate))).then_some("other authority")
+}
+
+/// The table, with its heading.
+pub(super) fn rows(folder: &Folder) -> Result<Vec<Vec<String>>> {
+    let (authorities, file) = (folder.authorities()?, folder.authority_file());
+    let mut rows = vec![["FILE", "NAME", "EXPIRES", "STATE"].map(str::to_owned).to_vec()];
+    let retiring = folder.former_signers(&authorities)?;
+    for authority in authorities.certificates() {
+        let is_former = retiring.iter().any(|(_, signer)| signer.certificate == *authority);
+        rows.push(row(&file, authority, if is_former { "former authority" } else { "authority" }.to_owned()));
+    }
+    // A replaced certificate matters only while it could still be used.
+    let replaced = folder.replaced()?.into_iter().filter(|(_, certificate)| flaw(&authorities, certificate).is_none());
+    let mut listed = BTreeSet::new();
+    for (path, certificate) in folder.certificates()?.into_iter().chain(replaced) {
+        let revoked = authorities.revoked_at(&certificate).map(|at| format!("revoked {}", time(at)));
+        let state = revoked.unwrap_or_else(|| flaw(&authorities, &certificate).unwrap_or("valid").to_owned());
+        rows.push(row(&path, &certificate, state));
+        listed.extend(serial(&certificate).ok());
+    }
+    let entries = authorities.lists().flat_map(|list| &list.serials);
+    for (serial, at) in entries.filter(|(serial, _)| !listed.contains(*serial)) {
+        let name = format!("serial {}", hexadecimal(serial));
+        rows.push(vec![file.display().to_string(), name, "-".to_owned(), format!("revoked {}", time(*at))]);
+    }
+    Ok(rows)
+}
