@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use millpond_actors::listeners::http::nodes::{ClusterReport, MemberReport, MoveReport};
 use serde_json::Value;
@@ -20,19 +21,25 @@ const PATIENCE: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Sends a change to the nodes in turn until one answers. A change may be sent twice: it repeats without harm or is
-/// refused. Its answer.
+/// refused. Returns the response. A 503 means that nothing was changed, so the next node is asked.
 pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
     let client = nodes.client(PATIENCE)?;
-    let mut silent = Vec::new();
+    let (mut silent, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");
         match client.post_json(&url, body).await {
             Ok(answer) if answer.status.is_success() => return Ok(answer.body),
+            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => unavailable = Some(answer.text()),
             Ok(answer) => bail!("{}", answer.text()),
             Err(error) => silent.push(silence(&node, &error)),
         }
     }
-    bail!("no node answered, it may have been carried out all the same: {}", silent.join("; "))
+    let silent = silent.join("; ");
+    match unavailable {
+        Some(why) if silent.is_empty() => bail!("{why}"),
+        Some(why) => bail!("{why}; other nodes did not answer and may have carried it out: {silent}"),
+        None => bail!("no node answered, it may have been carried out all the same: {silent}"),
+    }
 }
 
 /// The cluster, as the first of the nodes that answers sees it.

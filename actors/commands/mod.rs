@@ -55,9 +55,10 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+use bytes::Bytes;
 use clap::Args;
-use hyper::Uri;
+use hyper::{StatusCode, Uri};
 use millpond_actors::client::credentials::Credentials;
 use millpond_actors::client::http::{Client, LoadError};
 use serde::de::DeserializeOwned;
@@ -127,21 +128,30 @@ pub(crate) fn node_argument(text: &str) -> Result<String, String> {
     }
 }
 
-/// Asks the nodes in turn until one answers, and reads its answer as JSON. A refusal is an answer.
+/// Asks the nodes in turn until one answers, and reads its answer as JSON.
 pub(crate) async fn ask<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> anyhow::Result<T> {
+    serde_json::from_slice(&fetch(nodes, path).await?).with_context(|| format!("{path}: not the answer expected"))
+}
+
+/// Asks the nodes in turn until one answers. A refusal is final, except for 503: that node may be cut off, or know no tokens yet.
+pub(crate) async fn fetch(nodes: &NodesArgs, path: &str) -> anyhow::Result<Bytes> {
     let client = nodes.client(ASK_PATIENCE)?;
-    let mut silent = Vec::new();
+    let (mut silent, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");
         match client.get(&url).await {
-            Ok(answer) if answer.status.is_success() => {
-                return serde_json::from_slice(&answer.body).with_context(|| format!("{url}: not the answer expected"));
+            Ok(answer) if answer.status.is_success() => return Ok(answer.body),
+            Ok(answer) => {
+                let refusal = anyhow::anyhow!("{url}: {}: {}", answer.status, answer.text());
+                if answer.status != StatusCode::SERVICE_UNAVAILABLE {
+                    return Err(refusal);
+                }
+                unavailable = Some(refusal);
             }
-            Ok(answer) => bail!("{url}: {}: {}", answer.status, answer.text()),
             Err(error) => silent.push(silence(&node, &error)),
         }
     }
-    Err(unanswered(&silent))
+    Err(unavailable.unwrap_or_else(|| unanswered(&silent)))
 }
 
 /// Why a node gave no answer, in words.

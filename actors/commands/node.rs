@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_actors::listeners::http::nodes::{ClusterReport, MemberReport, NodeReport};
+use millpond_actors::listeners::http::nodes::{Applicant, ClusterReport, MemberReport, Membership, NodeReport};
 use serde_json::json;
 
 use super::admin::{Look, cluster, fitting, member, move_words, post, table, told, wait};
 use super::screen::Screen;
-use super::{CredentialsArgs, NodesArgs, ask, default_nodes, node_argument};
+use super::{CredentialsArgs, NodesArgs, ask, default_nodes, fetch, node_argument};
 
 /// How long a node may take to follow its cluster once it belongs to it.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
@@ -69,7 +69,9 @@ struct List {
   millpond node replace http://10.0.0.2:3100 --to http://10.0.0.1:3100
 
 The new node is asked who it is, then the cluster is told. `add` is for a node id that was never used; `replace` for a
-node of the cluster that came back with an empty data folder: what it held before is given up and copied anew."#)]
+node of the cluster that came back with an empty data folder: what it held before is given up and copied anew.
+
+In a secured cluster either a token or a certificate with the role operate is enough."#)]
 struct Come {
     /// Address of the new node
     #[arg(value_name = "URL", value_parser = node_argument)]
@@ -185,61 +187,91 @@ fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&
     lines
 }
 
-/// Who a node says that it is.
-async fn ask_node(args: &Come) -> Result<NodeReport> {
-    let nodes = NodesArgs::new(vec![args.node.clone()], args.credentials.clone());
-    ask(&nodes, "/api/v1/node").await.with_context(|| format!("asking {} who it is; does it run?", args.node))
-}
+impl Come {
+    fn newcomer(&self) -> NodesArgs {
+        NodesArgs::new(vec![self.node.clone()], self.credentials.clone())
+    }
 
-async fn add(args: &Come) -> Result<()> {
-    let (report, to) = (ask_node(args).await?, NodesArgs::new(args.to.clone(), args.credentials.clone()));
-    let target = cluster(&to).await?;
-    check_blank(&report, &target)?;
-    ensure!(!report.address.is_empty(), "node {} does not say where its peers reach it", report.node);
-    let NodeReport { node, store, address, zone, .. } = &report;
-    let body = json!({ "node": node, "store": store, "address": address, "zone": zone });
-    post(&to, "/api/v1/nodes", &body).await?;
-    come(args, &report, &to, "belongs to the cluster").await
-}
+    /// The nodes to tell. MILLPOND_URL may also name the new node, which cannot speak for the cluster.
+    fn cluster(&self) -> NodesArgs {
+        let others: Vec<String> = self.to.iter().filter(|url| **url != self.node).cloned().collect();
+        self.newcomer().others(if others.is_empty() { self.to.clone() } else { others })
+    }
 
-async fn replace(args: &Come) -> Result<()> {
-    let (report, to) = (ask_node(args).await?, NodesArgs::new(args.to.clone(), args.credentials.clone()));
-    let target = cluster(&to).await?;
-    check_blank(&report, &target)?;
-    member(&target, report.node.0)?;
-    post(&to, &format!("/api/v1/nodes/{}/replace", report.node), &json!({ "store": report.store })).await?;
-    come(args, &report, &to, "is back with another data folder").await
-}
-
-/// A node comes to one cluster only. One that belongs to this one already was told before.
-fn check_blank(report: &NodeReport, target: &ClusterReport) -> Result<()> {
-    let node = report.node;
-    let Some(theirs) = &target.cluster else { bail!("node {} has not formed a cluster yet", target.seen_from) };
-    match &report.cluster {
-        Some(ours) if ours != theirs => {
-            bail!("node {node} belongs to cluster {ours}, not to {theirs}: start it with an empty data folder")
+    /// Asks without a need for credentials: a node learns the tokens only after it has joined.
+    async fn membership(&self) -> Result<Membership> {
+        let answer = fetch(&self.newcomer(), "/livez?format=json").await;
+        let answer = answer.with_context(|| format!("asking {} who it is; does it run?", self.node))?;
+        match serde_json::from_slice(&answer) {
+            Ok(membership) => Ok(membership),
+            // An older build answers `ok`.
+            Err(_) => Ok(self.report().await?.membership()),
         }
-        Some(_) | None => Ok(()),
+    }
+
+    async fn report(&self) -> Result<NodeReport> {
+        ask(&self.newcomer(), "/api/v1/node").await.with_context(|| format!("asking {} who it is", self.node))
+    }
+
+    /// Who the new node is, and the cluster that it may join.
+    async fn introduce(&self) -> Result<(Applicant, ClusterReport)> {
+        let membership = self.membership().await?;
+        let target = cluster(&self.cluster()).await?;
+        ensure!(target.cluster.is_some(), "node {} has not formed a cluster yet", target.seen_from);
+        if let Membership::None(applicant) = membership {
+            return Ok((applicant, target));
+        }
+        let report = self.report().await;
+        let report = report.context("the node belongs to a cluster already; a new one needs an empty data folder")?;
+        check_cluster(&report, &target)?;
+        Ok((report.applicant(), target))
     }
 }
 
-async fn come(args: &Come, report: &NodeReport, to: &NodesArgs, words: &str) -> Result<()> {
-    let node = report.node;
+async fn add(args: &Come) -> Result<()> {
+    let (applicant, _) = args.introduce().await?;
+    let Applicant { node, store, address, zone, .. } = &applicant;
+    ensure!(!address.is_empty(), "node {node} does not say where its peers reach it");
+    let body = json!({ "node": node, "store": store, "address": address, "zone": zone });
+    post(&args.cluster(), "/api/v1/nodes", &body).await?;
+    come(args, &applicant, "belongs to the cluster").await
+}
+
+async fn replace(args: &Come) -> Result<()> {
+    let (applicant, target) = args.introduce().await?;
+    let Applicant { node, store, .. } = &applicant;
+    member(&target, node.0)?;
+    post(&args.cluster(), &format!("/api/v1/nodes/{node}/replace"), &json!({ "store": store })).await?;
+    come(args, &applicant, "is back with another data folder").await
+}
+
+/// A node joins one cluster only. If it belongs to this one already, the command is being repeated.
+fn check_cluster(report: &NodeReport, target: &ClusterReport) -> Result<()> {
+    match (&report.cluster, &target.cluster) {
+        (Some(ours), Some(theirs)) if ours != theirs => {
+            bail!("node {} belongs to cluster {ours}, not to {theirs}: start it with an empty data folder", report.node)
+        }
+        (_, _) => Ok(()),
+    }
+}
+
+async fn come(args: &Come, applicant: &Applicant, words: &str) -> Result<()> {
+    let node = applicant.node;
     if !args.no_wait {
-        let look = async || Ok(joined(&ask_node(args).await?, &cluster(to).await?));
+        let look = async || Ok(joined(applicant, &args.membership().await?, &cluster(&args.cluster()).await?));
         let waited = wait(Some(FOLLOWS_WITHIN), look).await;
         waited.with_context(|| format!("node {node} {words}, but does not follow it yet"))?;
     }
     told(
         args.json,
-        &json!({ "node": node, "store": report.store, "follows": !args.no_wait }),
+        &json!({ "node": node, "store": applicant.store, "follows": !args.no_wait }),
         &format!("node {node} {words}"),
     )?;
     Ok(())
 }
 
 /// Whether a node follows its cluster, and the cluster is connected with it.
-fn joined(node: &NodeReport, cluster: &ClusterReport) -> Look {
+fn joined(node: &Applicant, membership: &Membership, cluster: &ClusterReport) -> Look {
     let id = node.node;
     let Ok(member) = member(cluster, id.0) else {
         return Look::Wait(format!("node {} has not heard of node {id} yet", cluster.seen_from));
@@ -248,14 +280,16 @@ fn joined(node: &NodeReport, cluster: &ClusterReport) -> Look {
         return Look::Wait(format!("node {} knows node {id} with its old data folder", cluster.seen_from));
     }
     let connected = ["connected", "self"].contains(&member.link.as_str());
-    match (&node.waits, connected, &node.state) {
-        (Some(waits), ..) if node.cluster.is_none() => Look::Wait(format!("node {id}: {waits}")),
-        (_, false, _) => {
+    match (membership, connected) {
+        (Membership::None(Applicant { waits: Some(waits), .. }), _) => Look::Wait(format!("node {id}: {waits}")),
+        (_, false) => {
             let reason = member.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
             Look::Wait(format!("node {} and node {id}: {}{reason}", cluster.seen_from, member.link))
         }
-        (_, true, None) => Look::Wait(format!("node {id} reads what the cluster has agreed on so far")),
-        (_, true, Some(_)) => Look::Done(format!("node {id} follows")),
+        (Membership::None(_) | Membership::Joining, true) => {
+            Look::Wait(format!("node {id} reads what the cluster has agreed on so far"))
+        }
+        (Membership::Member, true) => Look::Done(format!("node {id} follows")),
     }
 }
 
@@ -401,6 +435,9 @@ mod tests {
     #[test]
     fn a_node_has_joined_once_it_is_known_connected_and_follows() {
         let waits = |look: Look, word: &str| matches!(&look, Look::Wait(said) if said.contains(word));
+        let joined = |node: &NodeReport, cluster: &ClusterReport| {
+            joined(&node.clone().applicant(), &node.clone().membership(), cluster)
+        };
         let (node, known) = (new_node(), a_cluster(vec![a_member(4, 0)]));
         assert!(waits(joined(&node, &a_cluster(vec![])), "has not heard of node 4"));
         let blank = NodeReport { cluster: None, waits: Some("waiting for node 1".to_owned()), ..node.clone() };
@@ -416,11 +453,10 @@ mod tests {
     #[test]
     fn a_node_of_another_cluster_is_not_added() {
         let target = a_cluster(vec![]);
-        assert!(check_blank(&new_node(), &target).is_ok());
-        assert!(check_blank(&NodeReport { cluster: None, ..new_node() }, &target).is_ok());
+        assert!(check_cluster(&new_node(), &target).is_ok());
+        assert!(check_cluster(&NodeReport { cluster: None, ..new_node() }, &target).is_ok());
         let other = NodeReport { cluster: Some("d".to_owned()), ..new_node() };
-        assert!(check_blank(&other, &target).unwrap_err().to_string().contains("empty data folder"));
-        assert!(check_blank(&new_node(), &ClusterReport { cluster: None, ..target }).is_err());
+        assert!(check_cluster(&other, &target).unwrap_err().to_string().contains("empty data folder"));
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! `GET /api/v1/node`, `/api/v1/nodes`, `/api/v1/replicas` and `/api/v1/rebalance`: this node, the cluster as this node sees
 //! it, how every replica of this node stands, and which moves should begin.
 //!
+//! `GET /livez` needs no credentials. With `?format=json` a node that belongs to no cluster also says who it is: it knows no tokens yet,
+//! so this is how `node add` and `node replace` can ask it.
+//!
 //! They answer from what the node has at hand, also before it belongs to a cluster, and change nothing.
 
 use std::collections::BTreeMap;
@@ -8,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
 use millpond::cluster::{Cluster, Member, Upgrade};
@@ -61,6 +64,50 @@ pub struct NodeReport {
     pub waits: Option<String>,
     /// `active`, `draining` or `removed`, once it has itself learned that it is a member.
     pub state: Option<String>,
+}
+
+/// What a cluster must know of a node to let it join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its number.
+    pub node: NodeId,
+    /// Its data directory.
+    pub store: String,
+    /// Where its peers reach it.
+    pub address: String,
+    /// Its zone; empty: none.
+    pub zone: String,
+    /// What it waits for.
+    pub waits: Option<String>,
+}
+
+/// How far a node has joined its cluster, as `GET /livez?format=json` tells everybody.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "membership", rename_all = "kebab-case")]
+pub enum Membership {
+    /// It belongs to no cluster.
+    None(Applicant),
+    /// It belongs to a cluster, and has not yet read the entry that says so.
+    Joining,
+    /// It follows its cluster.
+    Member,
+}
+
+impl NodeReport {
+    /// The part that a cluster needs to let the node join.
+    pub fn applicant(self) -> Applicant {
+        let Self { node, store, address, zone, waits, .. } = self;
+        Applicant { node, store, address, zone, waits }
+    }
+
+    /// The part that everybody may know.
+    pub fn membership(self) -> Membership {
+        match (&self.cluster, &self.state) {
+            (None, _) => Membership::None(self.applicant()),
+            (Some(_), None) => Membership::Joining,
+            (Some(_), Some(_)) => Membership::Member,
+        }
+    }
 }
 
 /// The cluster as one node sees it, as `GET /api/v1/nodes` answers it.
@@ -222,6 +269,7 @@ pub struct NodesState {
 /// The routes.
 pub fn router(state: NodesState) -> Router {
     Router::new()
+        .route("/livez", get(alive))
         .route("/api/v1/node", get(node))
         .route("/api/v1/nodes", get(nodes))
         .route("/api/v1/replicas", get(replicas))
@@ -250,7 +298,18 @@ pub fn urls(site: &Site) -> Vec<(NodeId, String)> {
     nodes.into_iter().map(|node| (node, url(site, node).unwrap_or_default())).collect()
 }
 
-async fn node(State(NodesState { site, greeting }): State<NodesState>) -> Response {
+async fn alive(State(state): State<NodesState>, RawQuery(query): RawQuery) -> Response {
+    if query.is_some_and(|query| query.split('&').any(|pair| pair == "format=json")) {
+        return json(StatusCode::OK, &node_report(&state).membership());
+    }
+    "ok\n".into_response()
+}
+
+async fn node(State(state): State<NodesState>) -> Response {
+    json(StatusCode::OK, &node_report(&state))
+}
+
+fn node_report(NodesState { site, greeting }: &NodesState) -> NodeReport {
     let greeting = greeting.borrow().clone();
     let (id, config) = (site.env.node, &site.config);
     let member = config.cluster.node(id);
@@ -262,21 +321,20 @@ async fn node(State(NodesState { site, greeting }): State<NodesState>) -> Respon
     };
     let cluster = site.board.cluster().borrow().clone();
     let known = cluster.members().get(&id).filter(|member| member.store == site.store);
-    let report = NodeReport {
+    NodeReport {
         node: id,
         name: config.node.name.to_string(),
         version: site.build.version.clone(),
         store: site.store.to_string(),
         boot: site.env.boot,
         address: member.map_or_else(String::new, |member| member.peer.to_string()),
-        http: metadata::http(&site),
+        http: metadata::http(site),
         zone: member.and_then(|member| member.zone.as_ref()).map_or_else(String::new, ToString::to_string),
         cluster: greeting.cluster().map(|cluster| cluster.to_string()),
         phase: phase.to_owned(),
         waits: waits.map(|waits| waits.why.clone()),
         state: known.map(|member| member.state.to_string()),
-    };
-    json(StatusCode::OK, &report)
+    }
 }
 
 async fn replicas(State(NodesState { site, .. }): State<NodesState>) -> Response {

@@ -121,7 +121,6 @@ pub fn router(state: Arc<OpsState>) -> Router {
         .route("/api/v1/status", get(status))
         .route("/metrics", get(show_metrics))
         .route("/ready", get(ready))
-        .route("/livez", get(async || "ok\n"))
         .route("/config", get(config))
         .route("/loki/api/v1/status/buildinfo", get(build_info))
         .route("/api/v1/status/buildinfo", get(build_info))
@@ -356,12 +355,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_not_ready_says_why_and_is_alive_all_the_same() {
+    async fn a_node_that_is_not_ready_says_why() {
         let node = node(false, Err("no leader is known yet for shard-1".to_owned())).await;
         let answer = ask(&node, Method::GET, "/ready").await;
         assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(answer.text(), "no leader is known yet for shard-1");
-        assert_eq!(ask(&node, Method::GET, "/livez").await.status, StatusCode::OK);
         let status: StatusReport =
             serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/status").await.body).unwrap();
         assert!(!status.ready && status.reason.is_some());
