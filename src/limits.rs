@@ -572,6 +572,14 @@ pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
 /// Shards of a backup that a restore reads at once: a segment of each is in memory, inflated, of up to twice the greater of
 /// `MERGED_BYTES`.
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;
+/// Tenants or tokens in one request of a restore. Each is a command of the metadata group, and the client must not time out.
+pub const RESTORE_ACCESS_BATCH: usize = 32;
+/// The body of such a request: JSON may write each byte of a grant as six.
+pub const RESTORE_ACCESS_BYTES_MAX: usize = RESTORE_ACCESS_BATCH * 8 * TOKEN_GRANT_BYTES_MAX;
+/// Time in which a node that follows the metadata group has applied what is committed: several heartbeats.
+pub const ACCESS_APPLIED_WITHIN: Duration = Duration::from_secs(5);
+/// Time between two checks whether it has.
+pub const ACCESS_APPLIED_POLL: Duration = Duration::from_millis(50);
 /// Time between two notes of how far a restore has come.
 pub const RESTORE_NOTE_EVERY: Duration = Duration::from_secs(2);
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use hyper_util::rt::TokioIo;
+use millpond::backup::Manifest;
 use millpond_actors::client::http::{Outcome, StreamBody, encode};
 use millpond_actors::client::observe::{self, Source};
 use s3s::auth::SimpleAuth;
@@ -442,4 +443,87 @@ async fn a_schedule_makes_backups_keeps_the_newest_and_goes_on_with_the_next_lea
     retired(files(&kept.path().join("retired"), ".json").len() + 2).await;
     let url = format!("file://{}", kept.path().display());
     assert!(done(&["backup", "verify", &url], &[]).await.contains("is whole: 1 segment, 1 record"));
+}
+
+/// Runs a command against a secured node with its admin certificate, or with a token. Returns whether it succeeded, and its output.
+async fn secured(world: &World, token: &str, arguments: &[&str]) -> (bool, String) {
+    let file = |name: &str| world.folder.path().join("tls").join(name).display().to_string();
+    let variables = [
+        ("MILLPOND_URL", world.url(1)),
+        ("MILLPOND_TOKEN", token.trim().to_owned()),
+        ("MILLPOND_AUTHORITY", file("authority.pem")),
+        ("MILLPOND_CERTIFICATE", file("admin.pem")),
+        ("MILLPOND_KEY", file("admin.key")),
+    ];
+    let (output, text) = millpond(arguments, &variables.map(|(name, value)| (name.to_owned(), value))).await;
+    (output.status.success(), text)
+}
+
+async fn as_admin(world: &World, arguments: &[&str]) -> String {
+    let (succeeded, text) = secured(world, "", arguments).await;
+    assert!(succeeded, "{arguments:?}: {text}");
+    text
+}
+
+async fn audited(world: &World, words: &str) {
+    wait_until(words, SOON, async || {
+        let audit = as_admin(world, &["query", r#"{service_name="millpond-audit"}"#, "--tenant", "audit"]).await;
+        if audit.contains(words) { Ok(()) } else { Err(audit) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_on_request() {
+    let (mut old, mut new) = (World::secure(1), World::secure(1));
+    tokio::join!(old.start_all(), new.start_all());
+    let (url, to) = (format!("file://{}", old.folder.path().join("backups").display()), new.url(1));
+    let restore = |more: &[&'static str]| [&["restore", "--from", &url, "--to", &to], more].concat();
+    let reader = as_admin(&old, &["token", "create", "reader", "--role", "read", "--tenant", "acme"]).await;
+    let namesake = as_admin(&old, &["token", "create", "taken", "--role", "admin"]).await;
+    let at = |minutes: i64| (harness::now() - minutes * 60_000_000_000).to_string();
+    let values = [[at(30), "too old".to_owned()], [at(0), "recent".to_owned()]];
+    let push = serde_json::json!({"streams": [{"stream": {"app": "shop"}, "values": values}]}).to_string();
+    let headers = [("content-type", "application/json"), ("x-scope-orgid", "acme")];
+    assert_eq!(old.post_with(1, "/loki/api/v1/push", &headers, push).await.status, 204);
+    as_admin(&old, &["tenant", "set", "acme", "--retention", "20m", "--rate", "2MB"]).await;
+    as_admin(&old, &["backup", "run", &url]).await;
+
+    // The new cluster has audit records of its own before the restore.
+    let bound = as_admin(&new, &["token", "create", "taken", "--role", "admin", "--tenant", "acme"]).await;
+    as_admin(&new, &["tenant", "set", "acme", "--retention", "1d"]).await;
+    audited(&new, "/api/v1/tenants").await;
+    let (succeeded, said) = secured(&new, "", &restore(&[])).await;
+    assert!(!succeeded && said.contains("another retention here than in the backup: acme"), "{said}");
+    as_admin(&new, &["tenant", "clear", "acme"]).await;
+    let (succeeded, said) = secured(&new, &bound, &restore(&["--tokens"])).await;
+    assert!(!succeeded && said.contains("403"), "an admin of one tenant may not restore: {said}");
+
+    let said = as_admin(&new, &restore(&[])).await;
+    assert!(said.contains("limits of 1 tenant: acme") && said.contains("left out: 2 tokens (reader, taken)"), "{said}");
+    assert_eq!(as_admin(&new, &["tenant", "list"]).await, as_admin(&old, &["tenant", "list"]).await);
+    let query = ["query", r#"{app="shop"}"#, "--raw", "--tenant", "acme"];
+    let found = as_admin(&new, &query).await;
+    assert!(found.contains("recent") && !found.contains("too old"), "{found}");
+    assert!(!secured(&new, &reader, &query).await.0);
+
+    let said = as_admin(&new, &restore(&["--tokens"])).await;
+    assert!(said.contains("restored 1 token: reader") && said.contains("left out: the token taken"), "{said}");
+    assert!(secured(&new, &reader, &query).await.1.contains("recent"));
+    assert!(!secured(&new, &namesake, &query).await.0);
+    as_admin(&new, &["token", "revoke", "reader"]).await;
+    as_admin(&new, &restore(&["--tokens"])).await;
+    assert!(!secured(&new, &reader, &query).await.0, "a repeated restore does not undo a revocation");
+    for words in [": it begins", "limits are set for acme", "records are stored", "valid again: reader"] {
+        audited(&new, words).await;
+    }
+
+    // The same backup as an earlier build would have written it.
+    let file = one(&old.folder.path().join("backups/backups"), ".json");
+    let manifest = Manifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
+    fs::write(&file, manifest.encode()).unwrap();
+    let said = as_admin(&new, &restore(&["--tokens"])).await;
+    assert!(said.contains("saved no tokens and no limits of tenants"), "{said}");
+    let (succeeded, said) = secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;
+    assert!(!succeeded && said.contains("holds records already"), "{said}");
 }

@@ -37,7 +37,7 @@ const CORE: [Rule; 29] = [
     ("query", "id block storage shard label time limits class matcher retention versioned"),
     ("merging", "id entry limits"),
     ("config", "access id limits class matcher query retention"),
-    ("backup", "id entry label record block storage limits class versioned"),
+    ("backup", "access id entry label record block storage limits class versioned"),
     ("mutant", ""),
     ("lib", "mutant"),
 ];

@@ -86,6 +86,11 @@ impl Backups {
         Self { address, report: Arc::new(report), site: site.clone() }
     }
 
+    /// The node that they belong to.
+    pub fn site(&self) -> &Site {
+        &self.site
+    }
+
     /// The actor below the root.
     pub fn spec(&self) -> ChildSpec {
         let backups = self.clone();

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use millpond::backup::wire::{LookRequest, SealRequest, Sealed};
-use millpond::backup::{Known, Manifest, SegmentEntry, ShardEntry, Step, expire, plan};
+use millpond::backup::{AccessEntry, Known, Manifest, SegmentEntry, ShardEntry, Step, expire, plan};
 use millpond::class::Class;
 use millpond::entry::Position;
 use millpond::id::{ClusterId, NodeId, Offset, ShardId};
@@ -24,7 +24,7 @@ use millpond::transfer::repair::{Offer, Wanted, find};
 use millpond::transfer::wire::{ChunkRequest, Manifest as SnapshotManifest, ManifestRequest, Refusal};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::report::{BackupReport, Counts};
 use super::store::{Store, StoreError};
@@ -48,6 +48,9 @@ pub enum RunError {
         /// What was in the way last.
         why: String,
     },
+    /// This node may not know the newest tokens and limits.
+    #[error("this node does not follow the metadata group, so it cannot save tokens and limits: ask another node")]
+    Behind,
     /// It took longer than a backup may.
     #[error("the backup took longer than {:?} and was given up", limits::BACKUP_RUN_MAX)]
     TooLong,
@@ -61,7 +64,7 @@ impl RunError {
     pub fn class(&self) -> Class {
         match self {
             Self::Store(error) => error.class(),
-            Self::Shard { .. } | Self::TooLong | Self::Interrupted(_) => Class::Retry,
+            Self::Shard { .. } | Self::Behind | Self::TooLong | Self::Interrupted(_) => Class::Retry,
         }
     }
 }
@@ -135,10 +138,26 @@ pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally)
             retention: Some(kept(&site.config.cluster.retention)),
             shards,
         };
-        store.publish(&manifest).await?;
+        store.publish(&manifest, &access(site).await?).await?;
         Ok(manifest)
     };
     tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(RunError::TooLong))
+}
+
+/// The tokens and limits of the cluster. A node that has just started or is cut off would save outdated ones.
+async fn access(site: &Site) -> Result<AccessEntry, RunError> {
+    let follows = || {
+        let standing = site.board.standing(ShardId::METADATA);
+        standing.is_some_and(|standing| standing.leader.is_some() && standing.applied >= standing.committed)
+    };
+    let deadline = Instant::now() + limits::ACCESS_APPLIED_WITHIN;
+    while !follows() {
+        if Instant::now() >= deadline {
+            return Err(RunError::Behind);
+        }
+        sleep(limits::ACCESS_APPLIED_POLL).await;
+    }
+    Ok(AccessEntry::from(site.board.cluster().borrow().access()))
 }
 
 /// Gives up what is beyond the newest `keep` backups of a cluster, and removes what nobody needs any more.

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use millpond::backup::{BackupError, Catalogue, Dated, Listed, Manifest, RestoreProgress, SegmentEntry, manifest_id};
+use millpond::backup::{
+    AccessEntry, BackupError, Catalogue, Dated, Listed, Manifest, RestoreProgress, SegmentEntry, manifest_id,
+};
 use millpond::class::Class;
 use millpond::config::{StorePlace, StoreUrl};
 use millpond::id::ClusterId;
@@ -237,6 +239,12 @@ impl Store {
         self.manifest_in(BACKUPS, id).await
     }
 
+    /// The tokens and limits in a backup; `None` if the build that made it did not save them.
+    pub async fn access(&self, id: &str) -> Result<Option<AccessEntry>, StoreError> {
+        let bytes = self.get(BACKUPS, &format!("{id}.json")).await?;
+        AccessEntry::decode(id, &bytes).map_err(|error| self.content(error))
+    }
+
     async fn manifest_in(&self, folder: &str, id: &str) -> Result<Manifest, StoreError> {
         let bytes = self.get(folder, &format!("{id}.json")).await?;
         Manifest::decode(id, &bytes).map_err(|error| self.content(error))
@@ -256,8 +264,8 @@ impl Store {
     }
 
     /// Puts a manifest: from here on the backup exists.
-    pub async fn publish(&self, manifest: &Manifest) -> Result<(), StoreError> {
-        self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode()).await
+    pub async fn publish(&self, manifest: &Manifest, access: &AccessEntry) -> Result<(), StoreError> {
+        self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access))).await
     }
 
     /// The objects of all segments; `now` in nanoseconds since the Unix epoch.

@@ -48,7 +48,7 @@ Examples:
   millpond backup list s3://bucket/millpond                 credentials and endpoint from this environment
   millpond backup verify s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d
 
-A backup holds everything that was acknowledged before it began. What an earlier one uploaded is not uploaded again. The
+A backup holds everything that was acknowledged before it began, the limits of tenants, and the hashes of tokens. What an earlier one uploaded is not uploaded again. The
 environment is that of AWS's own tools: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION; for another store than
 AWS also AWS_ENDPOINT, and AWS_ALLOW_HTTP=true where it has no TLS. A schedule is set in the cluster file:
 

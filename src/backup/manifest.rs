@@ -21,17 +21,19 @@
 //!       "raw_bytes":          bytes of lines and metadata as users sent them
 //!     }, ... in order of offsets]
 //!   }, ... by number]
+//!   "access": tokens and limits of tenants, see `access.rs`
 //! }
 //! ```
 //!
 //! Every shard of the cluster is in it, also one without a segment. Version 1 has no retention; it is not written any
-//! more.
+//! more. Builds before 0.2.0 write no `access`, and ignore it when they read.
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::BackupError;
+use super::{AccessEntry, BackupError};
 use crate::entry::{Position, SegmentMeta};
 use crate::id::{ClusterId, Index, Offset, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
@@ -179,14 +181,55 @@ struct Head {
     xxh3_128: u128,
 }
 
+/// The second line. Tokens are no part of [`Manifest`], so that listing and expiry neither parse nor hold them.
+#[derive(Serialize)]
+struct Body<'a> {
+    #[serde(flatten)]
+    manifest: &'a Manifest,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    access: Option<&'a AccessEntry>,
+}
+
+/// Reads the second line of a manifest, after checking it against the first.
+pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T, BackupError> {
+    if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
+        return Err(damaged(id, "it is longer than a manifest may be"));
+    }
+    let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
+    let (head, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    let head: Head = serde_json::from_slice(head).map_err(|_| damaged(id, "its first line is no head"))?;
+    if ![VERSION, VERSION_1].contains(&head.millpond_backup) {
+        return Err(BackupError::Version { name: name(id), found: head.millpond_backup, known: VERSION });
+    }
+    let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is cut"))?;
+    if head.bytes != body.len() as u64 || head.xxh3_128 != xxh3_128(body) {
+        return Err(damaged(id, "its checksum does not match"));
+    }
+    serde_json::from_slice(body).map_err(|error| damaged(id, &error.to_string()))
+}
+
+fn name(id: &str) -> String {
+    format!("backups/{id}.json")
+}
+
+fn damaged(id: &str, what: &str) -> BackupError {
+    BackupError::Damaged { name: name(id), what: what.to_owned() }
+}
+
 impl Manifest {
-    /// Its bytes.
+    /// Its bytes, without tokens and limits.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        self.encode_with(None)
+    }
+
+    /// Its bytes, with the tokens and limits of the cluster.
     ///
     /// # Panics
     /// Never: it is plain data.
     #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let body = serde_json::to_vec(self).expect("plain data has a form in JSON");
+    pub fn encode_with(&self, access: Option<&AccessEntry>) -> Bytes {
+        let body = serde_json::to_vec(&Body { manifest: self, access }).expect("plain data has a form in JSON");
         let head = Head { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
         let mut bytes = serde_json::to_vec(&head).expect("plain data has a form in JSON");
         bytes.push(b'\n');
@@ -200,23 +243,8 @@ impl Manifest {
     /// # Errors
     /// It is damaged, of another version, or no manifest can be like this.
     pub fn decode(id: &str, bytes: &[u8]) -> Result<Self, BackupError> {
-        let name = || format!("backups/{id}.json");
-        let damaged = |what: &str| BackupError::Damaged { name: name(), what: what.to_owned() };
-        if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
-            return Err(damaged("it is longer than a manifest may be"));
-        }
-        let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
-        let (head, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-        let head: Head = serde_json::from_slice(head).map_err(|_| damaged("its first line is no head"))?;
-        if ![VERSION, VERSION_1].contains(&head.millpond_backup) {
-            return Err(BackupError::Version { name: name(), found: head.millpond_backup, known: VERSION });
-        }
-        let body = body.strip_suffix(b"\n").ok_or_else(|| damaged("it is cut"))?;
-        if head.bytes != body.len() as u64 || head.xxh3_128 != xxh3_128(body) {
-            return Err(damaged("its checksum does not match"));
-        }
-        let manifest: Self = serde_json::from_slice(body).map_err(|error| damaged(&error.to_string()))?;
-        manifest.check(id).map_err(damaged)?;
+        let manifest: Self = read_body(id, bytes)?;
+        manifest.check(id).map_err(|what| damaged(id, what))?;
         Ok(manifest)
     }
 

@@ -17,6 +17,7 @@
 //! file is removed only when no manifest, live or retired, names it and it is older than `BACKUP_SAFETY`, just as a
 //! retired manifest is. [`plan()`] and [`expire()`] hold the two halves of that rule.
 
+mod access;
 mod error;
 mod expire;
 mod image;
@@ -28,6 +29,7 @@ pub mod replay;
 mod tests;
 pub mod wire;
 
+pub use access::{AccessEntry, LimitsPlan, TokenEntry};
 pub use error::BackupError;
 pub use expire::{Catalogue, Dated, Expiry, expire};
 pub use image::SegmentImage;

@@ -32,6 +32,12 @@ pub struct RestoreProgress {
     pub done: BTreeMap<u32, usize>,
     /// Whether all are.
     pub finished: bool,
+    /// Whether every node has applied the limits of tenants.
+    #[serde(default)]
+    pub limits: bool,
+    /// Whether the tokens were restored. They are restored once, so a repeated restore does not undo a revocation.
+    #[serde(default)]
+    pub tokens: bool,
 }
 
 impl RestoreProgress {
@@ -39,7 +45,16 @@ impl RestoreProgress {
     #[must_use]
     pub fn new(backup: &str, cluster: ClusterId, now: i64) -> Self {
         let (backup, done) = (backup.to_owned(), BTreeMap::new());
-        Self { millpond_restore: VERSION, backup, cluster: cluster.0, updated: now, done, finished: false }
+        Self {
+            millpond_restore: VERSION,
+            backup,
+            cluster: cluster.0,
+            updated: now,
+            done,
+            finished: false,
+            limits: false,
+            tokens: false,
+        }
     }
 
     /// The name of its object below `restores/`.

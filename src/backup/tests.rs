@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::replay::{self, Replay};
 use super::wire::{LookRequest, Request, SealRequest, Sealed};
 use super::*;
+use crate::access::TenantLimits;
 use crate::block::l0::Encoder;
 use crate::block::l1;
 use crate::entry::{Position, SegmentMeta};
@@ -403,4 +404,36 @@ proptest! {
     fn arbitrary_bytes_are_no_request(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(replay::decode(bytes.into()).is_err());
     }
+}
+
+/// As version 0.2.0 writes it. Later builds must read these bytes.
+const ACCESS: &str = r#"{"tenants":{"acme":{"rate_bytes":2000000,"burst_bytes":null,"streams":5,"queries":null,"tails":null,
+"retention_seconds":3600}},"tokens":[{"sha256":"00ff102030405060708090a0b0c0d0e0f00102030405060708090a0b0c0d0e0f","name":"reader",
+"grant":{"roles":["read"],"tenants":["acme"],"matchers":[{"name":"team","op":"Equal","value":"a"}]},"created":1,"expires":null}]}"#;
+
+#[test]
+fn a_manifest_carries_tokens_and_limits_under_its_checksum_and_keeps_its_version() {
+    let (manifest, access) = (manifest("a", CLUSTER, &[segment(0, 1, 2)]), serde_json::from_str(ACCESS).unwrap());
+    let bytes = manifest.encode_with(Some(&access));
+    let text = std::str::from_utf8(&bytes).unwrap();
+    assert!(text.starts_with(r#"{"millpond_backup":2,"#) && text.contains(&ACCESS.replace('\n', "")), "{text}");
+    assert_eq!(Manifest::decode("a", &bytes).unwrap(), manifest);
+    assert_eq!(AccessEntry::decode("a", &bytes).unwrap(), Some(access));
+    assert!(AccessEntry::decode("a", text.replace("3600", "3601").as_bytes()).is_err());
+    assert_eq!(AccessEntry::decode("a", &manifest.encode()).unwrap(), None);
+    for wrong in ["", "0", "+0ff", "\u{e4}ff", "0000ff"] {
+        assert!(serde_json::from_str::<AccessEntry>(&ACCESS.replace("00ff", wrong)).is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn limits_that_the_new_cluster_has_stay_and_another_retention_among_them_is_named() {
+    let limits = |streams, kept| TenantLimits { streams: Some(streams), retention_seconds: kept, ..Default::default() };
+    let saved = ["absent", "equal", "longer", "wider"].map(|tenant| (tenant.to_owned(), limits(1, Some(60))));
+    let present = [("equal", limits(1, Some(60))), ("longer", limits(1, None)), ("wider", limits(2, Some(60)))];
+    let access = AccessEntry { tenants: saved.into(), tokens: Vec::new() };
+    let plan = access.plan_limits(&present.map(|(tenant, limits)| (tenant.to_owned(), limits)).into());
+    assert_eq!(plan.set.keys().collect::<Vec<_>>(), ["absent", "equal"]);
+    assert_eq!(plan.kept, ["longer", "wider"]);
+    assert_eq!(plan.other_retention, ["longer"]);
 }

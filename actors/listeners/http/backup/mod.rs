@@ -1,6 +1,8 @@
 //! `GET /api/v1/backup`: what this node knows of backups. `POST /api/v1/backup`: make one; 202 with its id as soon as it
 //! began, 409 while another is being made here. What comes of it is seen in the report.
 
+pub mod restore;
+
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
@@ -16,10 +18,12 @@ use crate::backup::{Backups, BeginRefusal};
 
 /// The routes.
 pub fn router(backups: Backups) -> Router {
+    let restore = restore::router(backups.site().clone());
     Router::new()
         .route("/api/v1/backup", get(report).post(begin))
         .layer(DefaultBodyLimit::max(2 * limits::BACKUP_URL_BYTES_MAX))
         .with_state(backups)
+        .merge(restore)
 }
 
 async fn report(State(backups): State<Backups>) -> Response {

@@ -3,27 +3,37 @@
 //! The segments of a shard are replayed one after the other, each request when the one before is on a majority, so that
 //! a stream keeps its order; several shards at once. What was sent and not noted as done is sent again under the same
 //! keys, so a restore that was killed is begun again by the same command.
+//!
+//! The limits of tenants come before the first record, because a retention among them hides records. Tokens come after the last.
+
+mod access;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
 use clap::Args as ClapArgs;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use hyper::{Method, StatusCode};
+use millpond::access::AUDIT_TENANT;
 use millpond::backup::replay::{Replay, Request};
-use millpond::backup::{Manifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry};
+use millpond::backup::{
+    LimitsPlan, Manifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
+};
 use millpond::block::l0::Encoder;
 use millpond::config::StoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
 use millpond_actors::backup::report::BackupReport;
 use millpond_actors::backup::store::Store;
-use millpond_actors::client::http::{Client, Outcome};
-use millpond_actors::client::observe;
+use millpond_actors::client::http::{Answer, Client, Outcome};
+use millpond_actors::client::observe::{self, ShardView};
+use millpond_actors::listeners::http::backup::restore::{STEPS, Step, StepReport, StepRequest};
 use millpond_actors::moment;
+use serde::Deserialize;
 
 use super::backup::{Progress, chosen, store_argument};
 use super::{CredentialsArgs, NodesArgs, ask, counted, human_bytes, node_argument, now};
@@ -32,6 +42,8 @@ use super::{CredentialsArgs, NodesArgs, ask, counted, human_bytes, node_argument
 const ATTEMPT: Duration = Duration::from_secs(15);
 /// First and longest wait before a request is sent again.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Records that are read at once to see whether a cluster is empty; few, because each may be large.
+const PAGE_RECORDS: usize = 100;
 /// Requests of one segment that are encoded ahead of the one on its way.
 const REQUESTS_AHEAD_MAX: usize = 2;
 
@@ -43,12 +55,15 @@ Examples:
   millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --to http://10.0.0.1:3100
 
 The cluster may have another number of nodes and shards than the one that was backed up. It must be empty: a cluster that
-holds records is refused, unless they are those of the same restore, which then goes on. How far it has come is noted
+holds records is refused, unless they are its own audit or those of the same restore, which then goes on. How far it has come is noted
 in the store, so the credentials must allow writing. Run it again after anything that went wrong.
 
 How long records are kept is a setting of each cluster. Where the backed up cluster kept them by other rules, the restore says
 so and stores nothing: what was hidden there would be seen here, or what was kept there would go. It prints what to set;
 --other-retention goes on as it is.
+
+The limits of tenants are restored before any record. Tokens are restored only with --tokens, because a token that was revoked after the
+backup would be valid again. It can also be added to a second run. A restore needs the role admin for all tenants.
 
 What clients sent before and send again is stored again: a restore brings back records, not which requests they came in.
 
@@ -65,6 +80,9 @@ pub(crate) struct Args {
     /// Restore although this cluster keeps records by other rules than the one that was backed up
     #[arg(long)]
     other_retention: bool,
+    /// Also restore the tokens, including those that were revoked after the backup
+    #[arg(long)]
+    tokens: bool,
     /// How long a request is tried before the restore is given up
     #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = moment::parse_duration)]
     patience: Duration,
@@ -88,50 +106,72 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let report: BackupReport = ask(&nodes, "/api/v1/backup").await?;
     let cluster = report.cluster.context("the cluster has not formed yet")?;
     let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("not the answer expected")?);
+    let saved = store.access(&manifest.id).await?;
+    let noted = store.progress(&manifest.id, cluster).await?;
     if !args.other_retention {
         same_retention(manifest.retention.as_ref(), report.retention.as_ref())?;
     }
-    let nodes = nodes.urls();
-    let noted = store.progress(&manifest.id, cluster).await?;
     match &noted {
-        Some(noted) if noted.finished => {
-            say!("backup {} was restored into this cluster before; there is nothing to do", manifest.id)?;
-            return Ok(ExitCode::SUCCESS);
-        }
+        Some(noted) if noted.finished => {}
         Some(noted) if !noted.is_fresh(now()) => bail!(
             "this restore stopped at {}, too long ago: the cluster does not know any more what it stored. Restore into \
              a new cluster",
             moment::format(noted.updated)
         ),
         Some(_) => eprintln!("this restore was begun before and goes on"),
-        None => refuse_records(&client, &nodes).await?,
+        None => refuse_records(&client, &nodes.urls()).await?,
     }
-    let progress = noted.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
-    store.note(&progress).await?;
-    let all = manifest.bytes();
-    let restore = Restore {
-        backup: &manifest.id,
-        store: &store,
-        client,
-        nodes,
-        patience: args.patience,
-        state: Mutex::new(State {
-            progress,
-            noted: Instant::now(),
-            bar: Progress::new(&format!("restore {}", manifest.id)),
-            bytes: 0,
-            records: 0,
-        }),
-        all,
+    let mut progress = noted.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
+    let target = Target { client, nodes: nodes.urls(), patience: args.patience, backup: manifest.id.clone() };
+    let limits = match &saved {
+        Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
+        Some(_) => LimitsPlan::default(),
+        None => {
+            say!("{}", access::not_saved(&manifest))?;
+            LimitsPlan::default()
+        }
     };
-    let began = Instant::now();
-    let outcome = restore.everything(&manifest).await;
+    if !progress.finished {
+        target.audit(Step::Begin).await?;
+    }
+    access::restore_limits(&target, limits).await?;
+    progress.limits = true;
+    store.note(&progress).await?;
+    if progress.finished {
+        say!("the records of backup {} were restored into this cluster before", manifest.id)?;
+    } else {
+        progress = restore_records(&store, &target, &manifest, progress).await?;
+    }
+    let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
+    if progress.tokens {
+        say!("its tokens were restored before")?;
+    } else if args.tokens {
+        access::restore_tokens(&target, &saved.tokens).await?;
+        store.note(&RestoreProgress { tokens: true, ..progress }).await?;
+    } else {
+        say!("{}", access::left_out(&saved.tokens))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sends the records that `progress` does not list as stored, and returns it finished.
+async fn restore_records(
+    store: &Store,
+    target: &Target,
+    manifest: &Manifest,
+    progress: RestoreProgress,
+) -> Result<RestoreProgress> {
+    let (all, began) = (manifest.bytes(), Instant::now());
+    let bar = Progress::new(&format!("restore {}", manifest.id));
+    let state = Mutex::new(State { progress, noted: began, bar, bytes: 0, records: 0 });
+    let restore = Restore { store, target, state, all };
+    let outcome = restore.everything(manifest).await;
     let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
     state.bar.end();
     outcome?;
     let (records, took) = (counted(state.records, "records"), began.elapsed().as_secs_f64());
     say!("backup {} is restored: {records} of {} sent in {took:.1} s", manifest.id, human_bytes(all))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(state.progress)
 }
 
 /// Both clusters must keep records by the same rules, as far as both say by which.
@@ -168,28 +208,101 @@ fn table(retention: &RetentionEntry) -> Result<String> {
     Ok(if retention == &RetentionEntry::default() { "# without [retention]".to_owned() } else { table })
 }
 
-/// Every shard must be empty, as its leader says.
+/// Every shard must be empty, as its leader says. Audit records do not count: a secured cluster writes them by itself.
 async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Page {
+        next: u64,
+        end: u64,
+        records: Vec<Owned>,
+    }
+    #[derive(Deserialize)]
+    struct Owned {
+        tenant: String,
+    }
     let node = nodes.first().context("no node was named")?;
-    for shard in observe::shards(client, node).await? {
-        let url = format!("{node}/api/v1/shards/{}/records?from=0&limit=1&source=leader", shard.shard);
-        let answer = client.get(&url).await?;
-        if !answer.status.is_success() {
-            bail!("{url}: {}: {}", answer.status, answer.text());
-        }
-        if !answer.body.is_empty() {
-            bail!("the cluster holds records already (shard {}): restore into an empty one", shard.shard);
+    for ShardView { shard, .. } in observe::shards(client, node).await? {
+        let mut from = 0;
+        loop {
+            let url = format!("{node}/api/v1/shards/{shard}/records?from={from}&limit={PAGE_RECORDS}&source=leader");
+            let answer = client.request(Method::GET, &url, &[("accept", "application/json")], Bytes::new()).await?;
+            if !answer.status.is_success() {
+                return Err(refusal(&url, answer.status, &answer.text()));
+            }
+            let page: Page = serde_json::from_slice(&answer.body).context("not the answer expected")?;
+            if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
+                bail!("the cluster holds records already (shard {shard}): restore into an empty one");
+            }
+            if page.next >= page.end {
+                break;
+            }
+            ensure!(page.next > from, "{url}: the node does not get past offset {from}");
+            from = page.next;
         }
     }
     Ok(())
 }
 
-struct Restore<'a> {
-    backup: &'a str,
-    store: &'a Store,
+/// The cluster that a backup is restored into.
+struct Target {
     client: Client,
     nodes: Vec<String>,
     patience: Duration,
+    backup: String,
+}
+
+impl Target {
+    /// Sends a request to the nodes in turn until one carries it out or refuses it.
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
+        let (began, mut backoff) = (Instant::now(), BACKOFF.0);
+        for node in self.nodes.iter().cycle() {
+            let answer = self.client.request(Method::POST, &format!("{node}{path}"), headers, body.clone()).await;
+            let received = answer.as_ref().ok().cloned();
+            match Outcome::of(answer) {
+                Outcome::Stored { .. } => return received.context("no response"),
+                Outcome::Refused { text, .. } => return received.context(text),
+                Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
+                    bail!("not confirmed within {:?}; run the same command again. Last: {reason}", self.patience);
+                }
+                Outcome::Again { .. } => {
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF.1);
+                }
+            }
+        }
+        bail!("no node was named")
+    }
+
+    /// Stores records on a majority.
+    async fn store(&self, request: Request) -> Result<()> {
+        let (key, path) = (request.key.to_string(), "/api/v1/restore");
+        let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
+        let answer = self.send(path, &headers, request.body).await?;
+        if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
+    }
+
+    /// Has a step carried out; `None` if the cluster runs a build that does not know steps.
+    async fn step(&self, step: Step) -> Result<Option<StepReport>> {
+        let body = serde_json::to_vec(&StepRequest { backup: self.backup.clone(), step })?;
+        let answer = self.send(STEPS, &[("content-type", "application/json")], body.into()).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        if !answer.status.is_success() {
+            return Err(refusal(STEPS, answer.status, &answer.text()));
+        }
+        serde_json::from_slice(&answer.body).context("not the answer expected")
+    }
+
+    /// Has the cluster write a step into its audit.
+    async fn audit(&self, step: Step) -> Result<()> {
+        self.step(step).await.map(drop)
+    }
+}
+
+struct Restore<'a> {
+    store: &'a Store,
+    target: &'a Target,
     state: Mutex<State>,
     /// Bytes of all segments.
     all: u64,
@@ -208,6 +321,7 @@ impl Restore<'_> {
         let shards = stream::iter(&manifest.shards).map(|shard| self.shard(shard));
         let shards: Vec<()> = shards.buffer_unordered(limits::RESTORE_SHARDS_AT_ONCE).try_collect().await?;
         drop(shards);
+        self.target.audit(Step::End { records: manifest.records() }).await?;
         let progress = self.change(|state| {
             (state.progress.finished, state.progress.updated) = (true, now());
             state.progress.clone()
@@ -247,7 +361,7 @@ impl Restore<'_> {
     async fn segment(&self, shard: ShardId, entry: SegmentEntry) -> Result<()> {
         let bytes = self.store.segment(&entry).await?;
         let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
-        let backup = self.backup.to_owned();
+        let backup = self.target.backup.clone();
         let encoding = tokio::task::spawn_blocking(move || {
             let rows = SegmentImage::open(shard, &entry, bytes)?.rows()?;
             let (mut replay, mut encoder) = (Replay::new(&backup, shard, &entry, rows), Encoder::new());
@@ -260,33 +374,10 @@ impl Restore<'_> {
         });
         while let Some(request) = requests.recv().await {
             let records = request.records as u64;
-            self.send(request).await?;
+            self.target.store(request).await?;
             self.change(|state| state.records += records);
         }
         Ok(encoding.await??)
-    }
-
-    /// Sends the same request until it is on a majority.
-    async fn send(&self, request: Request) -> Result<()> {
-        let key = request.key.to_string();
-        let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
-        let (began, mut backoff) = (Instant::now(), BACKOFF.0);
-        for node in self.nodes.iter().cycle() {
-            let url = format!("{node}/api/v1/restore");
-            let answer = self.client.request(Method::POST, &url, &headers, request.body.clone()).await;
-            match Outcome::of(answer) {
-                Outcome::Stored { .. } => return Ok(()),
-                Outcome::Refused { status, text } => return Err(refusal(&url, status, &text)),
-                Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
-                    bail!("not confirmed within {:?}; run the same command again. Last: {reason}", self.patience);
-                }
-                Outcome::Again { .. } => {
-                    tokio::time::sleep(backoff).await;
-                    backoff = (backoff * 2).min(BACKOFF.1);
-                }
-            }
-        }
-        bail!("no node was named")
     }
 }
 
