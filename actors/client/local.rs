@@ -180,7 +180,10 @@ fn data_folder(folder: &Path, id: u64) -> PathBuf {
 }
 
 /// Ports of this process alone: the same number is held on UDP as a sign to other test processes.
-fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalError> {
+///
+/// # Errors
+/// Too few ports are free.
+pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalError> {
     let (mut ports, mut held) = (Vec::new(), Vec::new());
     let mut seed = [0; 8];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut seed)).map_err(io_error("drawing a port"))?;

@@ -408,9 +408,16 @@ pub struct Produced {
 impl Producers {
     /// Starts them on all nodes of a cluster.
     pub fn start(cluster: &LocalCluster, load: Load) -> Self {
+        let nothing = Produced { acknowledged: vec![0; load.producers], sent: vec![0; load.producers] };
+        Self::resume(cluster, load, Client::with(ATTEMPT, cluster.credentials().unwrap()), &nothing)
+    }
+
+    /// Starts them with this client, each after the last record that it had acknowledged before.
+    pub fn resume(cluster: &LocalCluster, load: Load, client: Client, before: &Produced) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let progress: Vec<Arc<Progress>> = (0..load.producers).map(|_| Arc::default()).collect();
-        let client = Client::with(ATTEMPT, cluster.credentials().unwrap());
+        let from =
+            |count: &u64| Progress { acknowledged: (*count).into(), sent: (*count).into(), ..Progress::default() };
+        let progress: Vec<Arc<Progress>> = before.acknowledged.iter().map(from).map(Arc::new).collect();
         let spawn = |(at, progress): (usize, &Arc<Progress>)| {
             let pusher = Pusher::new(client.clone(), cluster.urls(), at, PATIENCE);
             tokio::spawn(produce(at, pusher, load, Arc::clone(progress), Arc::clone(&stop)))
@@ -472,7 +479,7 @@ async fn produce(
 ) -> Result<(), String> {
     let mut padding = "x".repeat(load.line_bytes);
     let mut draw = Generator::new(at as u64);
-    let mut next = 0;
+    let mut next = progress.acknowledged.load(Ordering::SeqCst);
     let mut turns = tokio::time::interval(load.every.max(Duration::from_millis(1)));
     while !stop.load(Ordering::SeqCst) {
         let mut stream = StreamBody::new(format!(r#"{{service_name="producer",producer="{at}"}}"#));
