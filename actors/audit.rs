@@ -197,7 +197,7 @@ impl KeeperState {
                 tenant: AUDIT_TENANT.into(),
                 kind: BodyKind::Json,
                 encoding: Encoding::Identity,
-                idempotency_key: Some(key),
+                retries: crate::ingest::Retries::by_key(key),
                 partial: true,
                 preset: Preset::default(),
             };

@@ -451,7 +451,7 @@ impl Serving {
             .merge(http::login::router(issuers))
             .merge(http::web::router())
             .merge(http::backup::router(backups));
-        let intake = Intake { gate, metrics: Arc::clone(&site.metrics), random: Arc::clone(&site.env.random) };
+        let intake = Intake::new(gate, site);
         let search = http::query::router(queries);
         let pages = |purpose| Pages::new(purpose, &site.config);
         let of_pages =

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use millpond::time::parse_rfc3339;
+use millpond::time::{civil_from_days, parse_rfc3339};
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -54,19 +54,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         rest = &rest[digits + unit_len..];
     }
     if total.is_zero() { Err(expected()) } else { Ok(total) }
-}
-
-/// The date of the Gregorian calendar, by days since 1970-01-01 (Howard Hinnant, low-level date algorithms).
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let of_era = days.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, of_year - (153 * shifted + 2) / 5 + 1)
 }
 
 #[cfg(test)]

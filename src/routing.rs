@@ -36,8 +36,8 @@ pub struct RequestKey {
     pub key: Key,
     /// xxh3-64 of the decompressed body: the same key with another body is another request, and refused.
     pub body_hash: u64,
-    /// Whether a retry of the same body comes to the same key. If not, a retry stores its records again.
-    pub repeatable: bool,
+    /// Whether the key comes from the body alone, so that any equal body is taken for a retry.
+    pub is_of_body: bool,
 }
 
 /// What a request's key is made of.
@@ -49,10 +49,12 @@ pub struct KeySource<'a> {
     pub idempotency_key: Option<&'a str>,
     /// The body after decompression.
     pub body: &'a [u8],
-    /// `Intake::every_record_timed`.
-    pub every_record_timed: bool,
-    /// `Intake::time_refusals`.
-    pub time_refusals: u64,
+    /// Whether an equal body is a retry: every record has its time, and the sender has not turned that rule off.
+    pub equal_is_retry: bool,
+    /// `Intake::decisions`.
+    pub decisions: u64,
+    /// Tells equal pieces of one upload apart; 0 for a whole request.
+    pub position: u64,
     /// `Preset::hash`.
     pub preset: Option<u64>,
     /// Random bits, for a request that cannot be told from another.
@@ -65,27 +67,46 @@ impl RequestKey {
         Key(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
     }
 
-    /// The client's key where there is one; else the body's hash, if every record in it carries its time; else the draw.
+    /// The key of one stream of a request whose streams are stored independently of each other.
+    pub fn of_stream(&self, labels: &Labels) -> Key {
+        let mut hash = Xxh3::new();
+        hash.update(&self.key.0.to_le_bytes());
+        for text in labels.iter().flat_map(|(name, value)| [name, value]) {
+            hash.update(text.as_bytes());
+            hash.update(&[0xff]);
+        }
+        Key(hash.digest128())
+    }
+
+    /// The key under which a part is stored if the part before it was refused. A shard takes the parts of one key only in order.
+    pub fn of_detached_part(key: Key, part: u32) -> Key {
+        Key(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
+    }
+
+    /// The client's key where there is one; else the body's hash, if an equal body is a retry; else the draw.
     ///
-    /// Records refused by the clock are part of the key: judged again later, the same body may hold more records, and
+    /// The decoder's decisions are part of the key: decoded later or by another build, the same body may hold other records, and
     /// their parts must not be taken for the earlier ones.
     pub fn derive(source: &KeySource<'_>) -> Self {
         let body_hash = xxh3_64(source.body);
         let draw = source.draw.to_le_bytes();
         let (kind, bytes) = match source.idempotency_key {
             Some(key) => (b'k', key.as_bytes()),
-            None if source.every_record_timed => (b'b', source.body),
+            None if source.equal_is_retry => (b'b', source.body),
             None => (b'd', &draw[..]),
         };
         let mut hash = Xxh3::new();
         hash.update(source.tenant.as_bytes());
         hash.update(&[0xff, kind]);
-        hash.update(&source.time_refusals.to_le_bytes());
+        hash.update(&source.decisions.to_le_bytes());
         hash.update(bytes);
         if let Some(preset) = source.preset {
             hash.update(&preset.to_le_bytes());
         }
-        Self { key: Key(hash.digest128()), body_hash, repeatable: kind != b'd' }
+        if source.position != 0 {
+            hash.update(&source.position.to_le_bytes());
+        }
+        Self { key: Key(hash.digest128()), body_hash, is_of_body: kind == b'b' }
     }
 }
 
@@ -370,8 +391,9 @@ mod tests {
             tenant: "fake",
             idempotency_key,
             body,
-            every_record_timed: true,
-            time_refusals: 0,
+            equal_is_retry: true,
+            decisions: 0,
+            position: 0,
             preset: None,
             draw: 9,
         }
@@ -386,16 +408,16 @@ mod tests {
         assert_ne!(of(source(b"x", None)).key, of(source(b"x", Some("x"))).key);
         let (first, second) = (of(source(b"x", Some("k"))), of(source(b"y", Some("k"))));
         assert!(first.key == second.key && first.body_hash != second.body_hash);
-        let untimed = of(KeySource { every_record_timed: false, ..source(b"x", None) });
-        let drawn_again = of(KeySource { every_record_timed: false, draw: 10, ..source(b"x", None) });
-        assert!(untimed.key != drawn_again.key && !untimed.repeatable);
-        let untimed = of(KeySource { every_record_timed: false, ..source(b"x", Some("k")) });
-        assert!(untimed == first && first.repeatable);
+        let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", None) });
+        let drawn_again = of(KeySource { equal_is_retry: false, draw: 10, ..source(b"x", None) });
+        assert!(untimed.key != drawn_again.key && !untimed.is_of_body && of(source(b"x", None)).is_of_body);
+        let untimed = of(KeySource { equal_is_retry: false, ..source(b"x", Some("k")) });
+        assert!(untimed == first && !first.is_of_body);
     }
 
     #[test]
     fn a_body_that_the_clock_judges_otherwise_is_another_request() {
         let of = |source: KeySource<'_>| RequestKey::derive(&source);
-        assert_ne!(of(source(b"x", None)).key, of(KeySource { time_refusals: 1, ..source(b"x", None) }).key);
+        assert_ne!(of(source(b"x", None)).key, of(KeySource { decisions: 1, ..source(b"x", None) }).key);
     }
 }

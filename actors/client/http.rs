@@ -22,7 +22,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use millpond::protocol::SHARDS_HEADER;
+use millpond::protocol::{LENIENT_HEADER, SHARDS_HEADER};
 use serde_json::Value;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
@@ -166,14 +166,14 @@ impl Client {
 
     /// Sends a push body to a node once.
     pub async fn push(&self, node: &str, body: Bytes) -> Outcome {
-        self.push_as(node, None, body).await
+        self.push_with(node, &[], body).await
     }
 
-    /// The same under a key, by which a node knows what is sent again; without one it goes by the bytes.
-    async fn push_as(&self, node: &str, key: Option<&str>, body: Bytes) -> Outcome {
+    /// The same with further headers.
+    async fn push_with(&self, node: &str, more: &[(&str, &str)], body: Bytes) -> Outcome {
         let url = format!("{node}/loki/api/v1/push");
         let kind = (CONTENT_TYPE.as_str(), "application/x-protobuf");
-        let headers: Vec<(&str, &str)> = std::iter::once(kind).chain(key.map(|key| (KEY_HEADER, key))).collect();
+        let headers: Vec<(&str, &str)> = std::iter::once(kind).chain(more.iter().copied()).collect();
         Outcome::of(self.request(Method::POST, &url, &headers, body).await)
     }
 }
@@ -272,6 +272,8 @@ pub struct Pusher {
     at: usize,
     /// How long one body is tried.
     pub patience: Duration,
+    /// Whether nodes are asked to replace unusable timestamps instead of refusing their records.
+    pub is_lenient: bool,
 }
 
 impl Pusher {
@@ -281,7 +283,7 @@ impl Pusher {
     /// Where `nodes` is empty.
     pub fn new(client: Client, nodes: Vec<String>, at: usize, patience: Duration) -> Self {
         assert!(!nodes.is_empty(), "a pusher needs a node");
-        Self { client, at: at % nodes.len(), nodes, patience }
+        Self { client, at: at % nodes.len(), nodes, patience, is_lenient: false }
     }
 
     /// Sends the same bytes until a node confirms or refuses them.
@@ -300,10 +302,12 @@ impl Pusher {
         let began = Instant::now();
         let mut attempts = 0;
         let mut backoff = BACKOFF.0;
+        let headers = [key.map(|key| (KEY_HEADER, key)), self.is_lenient.then_some((LENIENT_HEADER, "true"))];
+        let headers: Vec<_> = headers.into_iter().flatten().collect();
         loop {
             let attempt_began = Instant::now();
             attempts += 1;
-            match self.client.push_as(&self.nodes[self.at], key, body.clone()).await {
+            match self.client.push_with(&self.nodes[self.at], &headers, body.clone()).await {
                 Outcome::Stored { shards } => return Ok(Acknowledged { shards, attempts, attempt_began }),
                 Outcome::Refused { status, text } => return Err(PushError::Refused { status, text }),
                 Outcome::Again { reason, after } => {

@@ -8,6 +8,8 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
+use millpond::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use millpond::protocol::{Repair, fit};
 use millpond::reader::{Entry, Manner, Reader, sniff};
 use millpond::record::Text;
 use millpond::time::Moment;
@@ -54,21 +56,48 @@ impl Format {
     }
 }
 
-impl From<Entry> for Line {
-    /// The fields `service`, `service_name`, `host` and `level` become labels, where they are words.
-    fn from(entry: Entry) -> Self {
-        let owned = |text: Text| text.as_str().to_owned();
-        let mut line = Self { timestamp: entry.time, text: owned(entry.text), ..Self::default() };
-        line.labels = entry.labels.into_iter().map(|(name, value)| (owned(name), owned(value))).collect();
-        for (name, value) in entry.fields {
-            let is_word = value.as_str().parse::<f64>().is_err() && !value.as_bytes().starts_with(b"{");
+impl Line {
+    /// A record as a line that a node accepts, and whether something of it was cut for that. At most `room` of its labels stay labels,
+    /// and the others become fields.
+    pub fn of(entry: Entry, room: usize) -> (Self, bool) {
+        let Entry { time, mut text, mut labels, fields, .. } = entry;
+        let own = labels.len();
+        let mut metadata = Vec::with_capacity(fields.len());
+        // The fields `service`, `service_name`, `host` and `level` become labels, where they are words.
+        for (name, value) in fields {
+            let is_word = || value.as_str().parse::<f64>().is_err() && !value.as_bytes().starts_with(b"{");
             match name.as_str() {
-                "service" | "service_name" if is_word => line.labels.push(("service_name".to_owned(), owned(value))),
-                "host" | "level" if is_word => line.labels.push((owned(name), owned(value))),
-                _ => line.metadata.push((owned(name), owned(value))),
+                "service" | "service_name" if is_word() => labels.push((Text::from_static("service_name"), value)),
+                "host" | "level" if is_word() => labels.push((name, value)),
+                _ => metadata.push((name, value)),
             }
         }
-        line
+        // `service_name` and `host` replace a label that every line has, so they take no room.
+        let is_free = |name: &Text| matches!(name.as_str(), "service_name" | "host");
+        let mut room = room.saturating_sub(labels[own..].iter().filter(|(name, _)| !is_free(name)).count());
+        let mut at = 0;
+        metadata.extend(labels.extract_if(.., |(name, value)| {
+            at += 1;
+            let is_valid = (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()) && value.len() <= LABEL_VALUE_BYTES_MAX;
+            let takes_room = is_valid && at <= own && !is_free(name) && !value.is_empty();
+            let stays = is_valid && (!takes_room || room > 0);
+            room -= usize::from(takes_room && stays);
+            !stays
+        }));
+        let is_cut = fit(&mut text, &mut metadata) == Some(Repair::Truncated);
+        let owned = |pairs: Vec<(Text, Text)>| {
+            pairs.into_iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
+        };
+        (
+            Self { labels: owned(labels), timestamp: time, text: text.as_str().to_owned(), metadata: owned(metadata) },
+            is_cut,
+        )
+    }
+}
+
+impl From<Entry> for Line {
+    fn from(entry: Entry) -> Self {
+        Self::of(entry, LABELS_MAX - 2).0
     }
 }
 

@@ -71,6 +71,11 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
         let SpaceReport { dropped_segments, dropped_bytes, .. } = status.space;
         line("retention", &format!("removed {dropped_segments} segments of {dropped_bytes} bytes"));
     }
+    for refused in &status.refused {
+        let (records, ago) = (super::counted(refused.records, "records"), refused.seconds_ago);
+        let said = format!("{records} of {} not stored, the last {ago} s ago: {}", refused.protocol, refused.reason);
+        line("refused", &paint.level("warn", &said));
+    }
     let mut roles: BTreeMap<String, usize> = BTreeMap::new();
     for replica in status.parts.iter().filter(|part| part.kind == "replica") {
         let role = replica.details.get("role").map_or_else(|| "unknown".to_owned(), |role| role.to_lowercase());

@@ -9,10 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use millpond::id::{NodeId, Offset, ShardId};
+use millpond::block::l0::L0;
+use millpond::id::{Key, NodeId, Offset, ShardId};
+use millpond::label::Labels;
 use millpond::limits;
 use millpond::protocol::{Fate, ProtocolError, RefusalReason, Refusals};
-use millpond::shard::{self, Outcome};
+use millpond::routing::RequestKey;
+use millpond::shard::{self, Outcome, SubBatch};
 use tokio::time::Instant;
 
 use super::lane::{Carried, Hitch, Lane};
@@ -114,6 +117,12 @@ struct Request {
     items: Items,
     /// Records of streams that are beyond the tenant's bound.
     beyond: Beyond,
+    /// The streams of the parts that were refused whole, and the first such part of each key and shard.
+    refused_streams: BTreeSet<Labels>,
+    refused_parts: BTreeMap<(Key, ShardId), u32>,
+    is_keyed_by_body: bool,
+    /// Whether a shard knew a part that this request had not sent yet.
+    was_known: bool,
     /// Whether good records are stored although others are refused.
     in_part: bool,
     shards: BTreeSet<ShardId>,
@@ -154,6 +163,10 @@ impl Dispatch {
             refusals: Refusals::default(),
             items: Items::default(),
             beyond: Beyond::default(),
+            refused_streams: BTreeSet::new(),
+            refused_parts: BTreeMap::new(),
+            is_keyed_by_body: false,
+            was_known: false,
             in_part,
             shards: BTreeSet::new(),
             failure: None,
@@ -205,11 +218,18 @@ impl Dispatch {
         open.raw_bytes = prepared.raw_bytes;
         open.refusals = prepared.refusals;
         open.items = prepared.items;
+        open.is_keyed_by_body = prepared.is_keyed_by_body;
         open.shards = prepared.parts.iter().map(|(shard, _)| *shard).collect();
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
             let place = self.number();
-            self.lanes.entry(shard).or_default().put(Carried { place, request, part, in_part: false });
+            self.lanes.entry(shard).or_default().put(Carried {
+                place,
+                request,
+                part,
+                in_part: false,
+                is_resent: false,
+            });
         }
         if shards.is_empty() {
             self.answer(request);
@@ -249,6 +269,7 @@ impl Dispatch {
                 return;
             }
             AppendOutcome::Applied(_) | AppendOutcome::Governed(_) | AppendOutcome::Unknown => {
+                let carried = carried.into_iter().map(|carried| Carried { is_resent: true, ..carried }).collect();
                 self.put_back(scene, shard, carried, Hitch::NoLeader);
                 return;
             }
@@ -260,7 +281,7 @@ impl Dispatch {
         lane.trouble = None;
         let mut again = Vec::new();
         for (carried, verdict) in carried.into_iter().zip(verdicts) {
-            again.extend(self.judged(scene, carried, verdict.outcome));
+            again.extend(self.judged(scene, shard, carried, verdict.outcome));
         }
         if !again.is_empty() {
             self.put_back(scene, shard, again, Hitch::NoLeader);
@@ -269,7 +290,7 @@ impl Dispatch {
     }
 
     /// A part has its outcome, or is returned to be sent again.
-    fn judged(&mut self, scene: Scene<'_>, carried: Carried, outcome: Outcome) -> Option<Carried> {
+    fn judged(&mut self, scene: Scene<'_>, shard: ShardId, carried: Carried, outcome: Outcome) -> Option<Carried> {
         let request = carried.request;
         let failure = match outcome {
             Outcome::Stored { .. } => None,
@@ -280,27 +301,47 @@ impl Dispatch {
             Outcome::TooManyStreams if self.befalls_item(&carried, Fate::Refused(RefusalReason::TooManyStreams)) => {
                 None
             }
-            Outcome::Known { .. } => {
+            Outcome::Known { .. } | Outcome::KnownInPart { .. } => {
                 self.effects.push(Effect::Duplicate);
+                let open = self.requests.get_mut(&request)?;
+                open.was_known |= !carried.is_resent;
+                open.beyond.before |= matches!(outcome, Outcome::KnownInPart { .. });
                 None
             }
-            Outcome::Gap => return Some(carried),
-            Outcome::TooManyStreams if !carried.in_part && self.may_go_in_part(scene, request) => {
-                return Some(Carried { in_part: true, ..carried });
+            Outcome::Gap => {
+                let (open, SubBatch { key, part, .. }) = (self.requests.get(&request)?, &carried.part);
+                if open.refused_parts.get(&(*key, shard)).is_none_or(|refused| refused > part) {
+                    return Some(carried);
+                }
+                // The part before it will never be stored.
+                if open.in_part {
+                    let part = SubBatch { key: RequestKey::of_detached_part(*key, *part), part: 0, ..carried.part };
+                    return Some(Carried { part, ..carried });
+                }
+                Some(Verdict::TooManyStreams)
             }
-            Outcome::TooManyStreams => Some(Verdict::TooManyStreams),
+            Outcome::TooManyStreams => {
+                let (open, batch) = (self.requests.get_mut(&request)?, L0::open(carried.part.batch.clone()).ok());
+                let has_others = batch.as_ref().is_none_or(|batch| batch.streams().len() > 1);
+                if open.in_part && has_others && !carried.in_part && scene.around.all_store_in_part() {
+                    return Some(Carried { in_part: true, ..carried });
+                }
+                open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
+                // Unless each stream was judged by itself, some of them may be within the bound.
+                match batch.filter(|_| open.in_part && (carried.in_part || !has_others)) {
+                    Some(batch) => {
+                        open.refuse_whole(&batch);
+                        None
+                    }
+                    None => Some(Verdict::TooManyStreams),
+                }
+            }
             Outcome::StoredInPart { refused, .. } => {
-                if let Some(open) = self.requests.get_mut(&request) {
-                    open.accepted = open.accepted.saturating_sub(refused.rows as usize);
-                    open.beyond.add(&refused, &carried.part);
-                }
-                None
-            }
-            Outcome::KnownInPart { .. } => {
-                self.effects.push(Effect::Duplicate);
-                if let Some(open) = self.requests.get_mut(&request) {
-                    open.beyond.before = true;
-                }
+                let (open, batch) = (self.requests.get_mut(&request)?, L0::open(carried.part.batch.clone()).ok());
+                let streams = batch.as_ref().map(L0::streams).unwrap_or_default();
+                let named = refused.named.iter().flatten().filter_map(|at| Some(&streams.get(*at as usize)?.labels));
+                open.accepted = open.accepted.saturating_sub(refused.rows as usize);
+                open.beyond.add(refused.rows as usize, refused.streams as usize, named);
                 None
             }
             Outcome::Conflict => Some(Verdict::Conflict),
@@ -323,12 +364,6 @@ impl Dispatch {
             *open.refusals.counts.entry(reason).or_default() += 1;
         }
         true
-    }
-
-    /// Whether a part that has streams beyond the tenant's bound may be stored without them.
-    fn may_go_in_part(&self, scene: Scene<'_>, request: u64) -> bool {
-        let wanted = self.requests.get(&request).is_some_and(|open| open.in_part);
-        wanted && scene.around.all_store_in_part()
     }
 
     /// The node that was asked does not lead. Where another is known to by now it is asked at once, and where that one does
@@ -365,7 +400,12 @@ impl Dispatch {
     }
 
     fn answer(&mut self, request: u64) {
-        let Some(open) = self.requests.remove(&request) else { return };
+        let Some(mut open) = self.requests.remove(&request) else { return };
+        for item in &mut open.items.list {
+            if item.stream.take().is_some_and(|labels| open.refused_streams.contains(&labels)) {
+                item.fate = Fate::Refused(RefusalReason::TooManyStreams);
+            }
+        }
         let landing = Landing {
             verdict: open.failure.unwrap_or(Verdict::Stored),
             accepted: open.accepted,
@@ -374,6 +414,7 @@ impl Dispatch {
             items: open.items.list,
             beyond: open.beyond,
             shards: open.shards.into_iter().collect(),
+            is_equal_body: open.is_keyed_by_body && open.was_known,
         };
         self.effects.push(Effect::Answer { request, landing });
     }
@@ -419,6 +460,16 @@ impl Dispatch {
         for (flight, outcome) in left.map(|(flight, left)| (*flight, left.outcome())).collect::<Vec<_>>() {
             self.landed(scene, flight, outcome);
         }
+    }
+}
+
+impl Request {
+    /// Notes that all streams of a part are beyond the tenant's bound. The other parts stand.
+    fn refuse_whole(&mut self, batch: &L0) {
+        let labels = batch.streams().iter().map(|stream| &stream.labels);
+        let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
+        self.accepted = self.accepted.saturating_sub(batch.len() as usize);
+        self.beyond.add(batch.len() as usize, new.len(), new.into_iter());
     }
 }
 

@@ -22,6 +22,8 @@ pub(super) struct Carried {
     pub(super) part: SubBatch,
     /// Whether it may be stored without the streams that are beyond the tenant's bound.
     pub(super) in_part: bool,
+    /// Whether an earlier attempt of this request may have stored it.
+    pub(super) is_resent: bool,
 }
 
 impl Carried {
@@ -157,7 +159,7 @@ mod tests {
             streams_max: None,
             batch: vec![0; bytes].into(),
         };
-        Carried { place, request: place, part, in_part }
+        Carried { place, request: place, part, in_part, is_resent: false }
     }
 
     #[test]

@@ -15,11 +15,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use millpond::block::l0::L0;
 use millpond::id::{Key, ShardId};
+use millpond::label::Labels;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, Item, Preset, ProtocolError, Refusals};
-use millpond::shard::{Refused, SubBatch};
+use millpond::protocol::{BodyKind, Encoding, Item, Preset, ProtocolError, RefusalReason, Refusals};
 use ractor::concurrency::oneshot;
 
 pub use self::backlog::{Backlog, Turn};
@@ -50,8 +49,7 @@ impl Submission {
 
     /// Whether it is prepared in less time than it takes to hand it to another thread.
     pub fn is_small(&self) -> bool {
-        // Fluent compresses within its messages.
-        let is_plain = matches!(self.content, Content::Sent { encoding: Encoding::Identity, kind, .. } if kind != BodyKind::Forward);
+        let is_plain = matches!(self.content, Content::Sent { encoding: Encoding::Identity, .. });
         is_plain && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
@@ -67,8 +65,8 @@ pub enum Content {
         kind: BodyKind,
         /// How the body is compressed.
         encoding: Encoding,
-        /// The client's own key, if it gave one.
-        idempotency_key: Option<String>,
+        /// How a retry of it is recognized.
+        retries: Retries,
         /// Whether good lines are stored although others are refused.
         partial: bool,
         /// What is said of all records beside the body.
@@ -79,6 +77,26 @@ pub enum Content {
         /// The request's key.
         key: Key,
     },
+}
+
+/// How a retry of a request is recognized. By default an equal body is a retry if each of its records has a time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retries {
+    /// The client's own key, if it gave one.
+    pub key: Option<String>,
+    /// Whether an equal body without a key is a new request all the same.
+    pub equal_is_new: bool,
+    /// Tells equal pieces of one upload apart; 0 for a whole request.
+    pub position: u64,
+    /// Random bits for the key of a request that has no other, from a caller that submits it again by itself.
+    pub draw: Option<u64>,
+}
+
+impl Retries {
+    /// By this key.
+    pub fn by_key(key: String) -> Self {
+        Self { key: Some(key), ..Self::default() }
+    }
 }
 
 /// What became of a request.
@@ -98,13 +116,20 @@ pub struct Landing {
     pub shards: Vec<ShardId>,
     /// What became of each record, where its protocol answers item by item.
     pub items: Vec<Item>,
+    /// Whether it had no key, and was taken for a retry because an equal body was stored.
+    pub is_equal_body: bool,
 }
 
 impl Landing {
     /// That of a request without records.
     pub fn of(verdict: Verdict) -> Self {
         let (refusals, beyond, shards, items) = Default::default();
-        Self { verdict, accepted: 0, raw_bytes: 0, refusals, beyond, shards, items }
+        Self { verdict, accepted: 0, raw_bytes: 0, refusals, beyond, shards, items, is_equal_body: false }
+    }
+
+    /// Whether every record is stored, apart from those that retention would remove at once.
+    pub fn is_complete(&self) -> bool {
+        self.beyond.is_empty() && self.refusals.counts.keys().all(|reason| *reason == RefusalReason::TimestampTooOld)
     }
 
     /// Adds what was stored of the next piece of the same request.
@@ -143,36 +168,26 @@ impl Beyond {
         self.records == 0 && !self.before
     }
 
-    /// Adds what was refused of a part.
-    fn add(&mut self, refused: &Refused, part: &SubBatch) {
-        self.records += refused.rows as usize;
-        self.streams += refused.streams as usize;
-        let Ok(batch) = L0::open(part.batch.clone()) else { return };
-        let streams = refused.named.iter().flatten().filter_map(|at| batch.streams().get(*at as usize));
+    /// Adds so many records of so many streams, of which these are known by name.
+    fn add<'l>(&mut self, records: usize, streams: usize, named: impl Iterator<Item = &'l Labels>) {
+        self.records += records;
+        self.streams += streams;
         let room = limits::REFUSALS_NAMED_MAX.saturating_sub(self.named.len());
-        self.named.extend(streams.take(room).map(|stream| stream.labels.to_string()));
+        self.named.extend(named.take(room).map(Labels::to_string));
     }
 }
 
 impl fmt::Display for Beyond {
     /// What is wrong, and a line for each stream that is named.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let most = limits::STREAMS_PER_TENANT_MAX;
         if self.before {
-            writeln!(
-                f,
-                "this request was stored before, without records of streams beyond the {most} of a tenant in a shard"
-            )?;
+            writeln!(f, "this request was stored before, without the records of streams beyond the tenant's limit")?;
         }
         if self.records == 0 {
             return Ok(());
         }
         let (records, streams) = (self.records, self.streams);
-        writeln!(
-            f,
-            "{records} records of {streams} new streams refused: the tenant would have more than {most} streams in a shard; \
-             use fewer label values"
-        )?;
+        writeln!(f, "{records} records of {streams} new streams refused: {TOO_MANY_STREAMS}")?;
         self.named.iter().try_for_each(|stream| writeln!(f, "{stream}"))?;
         if self.streams > self.named.len() { writeln!(f, "and others") } else { Ok(()) }
     }
@@ -205,6 +220,9 @@ pub struct Gate {
     board: Board,
 }
 
+/// Why records of new streams are refused.
+pub const TOO_MANY_STREAMS: &str = "the tenant would have more than its limit of streams in a shard; use fewer label values, or see `millpond tenant list`";
+
 /// Why a request is refused that there is no memory for.
 pub const NO_ROOM: &str = "too many bytes are waiting for a majority; slow down";
 
@@ -223,13 +241,18 @@ impl Gate {
     /// Lets a request in that says how many bytes it has, or says why not. Only the request itself is charged: its body is as it
     /// comes, since who announces it may never send it.
     pub fn admit(&self, announced: usize) -> Result<Charge, &'static str> {
-        self.board.takes_ingest()?;
+        self.takes_records()?;
         if self.backlog.is_long() {
             return Err("more is sent than this node can take; slow down, or send to another node");
         }
         let fits = self.memory.left() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
         let charge = fits.then(|| self.memory.charge(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
         charge.ok_or(NO_ROOM)
+    }
+
+    /// Whether the disk has room for records; otherwise why not.
+    pub fn takes_records(&self) -> Result<(), &'static str> {
+        self.board.takes_ingest()
     }
 
     /// A charge of nothing, for a stream whose bytes are charged as they come.

@@ -5,13 +5,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use millpond::backup::{BackupError, replay};
 use millpond::block::l0::Encoder;
 use millpond::id::{Key, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
-use millpond::protocol::{Acceptance, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate};
+use millpond::protocol::{Acceptance, BodyKind, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate};
 use millpond::record::{Record, StreamRecords};
 use millpond::routing::{KeySource, RequestKey, Strategy, split};
 use millpond::shard::{Command, SubBatch};
@@ -35,6 +36,8 @@ pub struct Prepared {
     pub charge: Charge,
     /// Its records, where it is answered item by item.
     pub items: Items,
+    /// Whether its key comes from its body alone.
+    pub is_keyed_by_body: bool,
 }
 
 /// The items of a request.
@@ -76,15 +79,15 @@ pub fn prepare(
 ) -> Result<Prepared, ProtocolError> {
     let Submission { content, body, mut charge, turn } = submission;
     turn.begins();
-    let (tenant, kind, encoding, idempotency_key, partial, preset) = match content {
-        Content::Sent { tenant, kind, encoding, idempotency_key, partial, preset } => {
-            (tenant, kind, encoding, idempotency_key, partial, preset)
+    let (tenant, kind, encoding, retries, partial, preset) = match content {
+        Content::Sent { tenant, kind, encoding, retries, partial, preset } => {
+            (tenant, kind, encoding, retries, partial, preset)
         }
         Content::Restored { key } => return prepare_restored(body, key, rules, charge),
     };
     let body = inflate(kind, encoding, body, &mut |more| charge.grow(more as u64))?;
-    let Intake { streams, refusals, accepted, bytes_accepted, every_record_timed, time_refusals, keyed, items } =
-        decode(kind, &body, acceptance, &preset, &mut |more| charge.grow(more as u64))?;
+    let Intake { streams, refusals, accepted, bytes_accepted, every_record_timed, decisions, keyed, items } =
+        decode(kind, &body, acceptance, &preset)?;
     if !partial && !refusals.is_empty() {
         return Ok(Prepared {
             parts: Vec::new(),
@@ -93,6 +96,7 @@ pub fn prepare(
             refusals,
             charge,
             items: Items::default(),
+            is_keyed_by_body: false,
         });
     }
     if !charge.grow(((accepted + items.len()) * RECORD_OVERHEAD_BYTES) as u64) {
@@ -100,15 +104,24 @@ pub fn prepare(
     }
     let identity = RequestKey::derive(&KeySource {
         tenant: &tenant,
-        idempotency_key: idempotency_key.as_deref(),
+        idempotency_key: retries.key.as_deref(),
         body: &body,
-        every_record_timed,
-        time_refusals,
+        equal_is_retry: every_record_timed && !retries.equal_is_new,
+        decisions,
+        position: retries.position,
         preset: preset.hash(),
-        draw,
+        draw: retries.draw.unwrap_or(draw),
     });
     let origin = Origin { key: identity.key, body: identity.body_hash, restored: false };
-    let (mut parts, mut items) = (origin.parts(streams, &tenant, rules), Items { list: items, keyed: BTreeMap::new() });
+    let mut parts = if has_a_key_per_stream(kind, preset.lenient) {
+        let parts = |stream: StreamRecords| {
+            Origin { key: identity.of_stream(&stream.labels), ..origin }.parts(vec![stream], &tenant, rules)
+        };
+        merged(streams).flat_map(parts).collect()
+    } else {
+        origin.parts(streams, &tenant, rules)
+    };
+    let mut items = Items { list: items, keyed: BTreeMap::new() };
     for Keyed { item, key, stream } in keyed {
         // A shard refuses a known key with another `body`. With a drawn one it refuses the item of a later request, and still knows
         // this part when it is sent again after a failover.
@@ -117,7 +130,28 @@ pub fn prepare(
         items.keyed.insert(origin.body, item);
         parts.extend(origin.parts(vec![stream], &tenant, rules));
     }
-    Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge, items }.settled())
+    let is_keyed_by_body = identity.is_of_body;
+    Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge, items, is_keyed_by_body }.settled())
+}
+
+/// A shard that stores a part without its excess streams does not remember which those were. With a key of its own, each stream is
+/// stored or refused whole. A retry then adds exactly the refused ones, and a bulk response can name their items. That takes more keys,
+/// so it is only for senders that resend after a refusal or are answered item by item.
+fn has_a_key_per_stream(kind: BodyKind, is_lenient: bool) -> bool {
+    matches!(kind, BodyKind::Forward | BodyKind::Journal | BodyKind::Bulk | BodyKind::Document)
+        || is_lenient && matches!(kind, BodyKind::LokiProtobuf | BodyKind::LokiJson)
+}
+
+/// One entry for each set of labels. Two entries would share a key, and the second would be skipped as known.
+fn merged(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
+    let mut by_labels: BTreeMap<_, Vec<Record>> = BTreeMap::new();
+    for StreamRecords { labels, mut records } in streams {
+        match by_labels.entry(labels) {
+            Entry::Vacant(entry) => drop(entry.insert(records)),
+            Entry::Occupied(entry) => entry.into_mut().append(&mut records),
+        }
+    }
+    by_labels.into_iter().map(|(labels, records)| StreamRecords { labels, records })
 }
 
 impl Prepared {
@@ -141,11 +175,12 @@ fn prepare_restored(body: Bytes, key: Key, rules: &Rules, mut charge: Charge) ->
     }
     let origin = Origin { key, body: xxh3_64(&key.0.to_le_bytes()), restored: true };
     let parts = origin.parts(streams, &tenant, rules);
-    Ok(Prepared { parts, accepted, raw_bytes, refusals: Refusals::default(), charge, items: Items::default() }
-        .settled())
+    let (refusals, items) = Default::default();
+    Ok(Prepared { parts, accepted, raw_bytes, refusals, charge, items, is_keyed_by_body: false }.settled())
 }
 
 /// What all parts of a request say of it.
+#[derive(Clone, Copy)]
 struct Origin {
     key: Key,
     body: u64,
@@ -170,10 +205,10 @@ mod tests {
     use millpond::block::l0::L0;
     use millpond::label::Labels;
     use millpond::limits::{ENTRY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
-    use millpond::protocol::{BodyKind, Encoding};
+    use millpond::protocol::Encoding;
 
     use super::*;
-    use crate::ingest::Backlog;
+    use crate::ingest::{Backlog, Retries};
     use crate::site::memory::Account;
 
     const RULES: Rules = Rules {
@@ -196,7 +231,7 @@ mod tests {
                 kind: BodyKind::Json,
                 preset: Default::default(),
                 encoding: Encoding::Identity,
-                idempotency_key: key.map(str::to_owned),
+                retries: Retries { key: key.map(str::to_owned), ..Retries::default() },
                 partial,
             },
             body: body.into(),

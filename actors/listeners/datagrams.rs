@@ -36,7 +36,7 @@ impl Waiting {
         {
             return self.messages.entry(from).or_default().push(message);
         }
-        relay.intake.metrics.discarded("datagram_dropped", 1);
+        relay.intake.metrics.ingest.refused(relay.protocol(), "datagram_dropped", 1);
         relay.complain(&"datagrams come faster than they are stored: use TCP");
     }
 
@@ -45,7 +45,7 @@ impl Waiting {
             let relay = relay.of_host(from);
             for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
                 // It was counted and logged, and nobody else can be told.
-                drop(relay.store(batch.concat().into(), Resent::Never).await);
+                drop(relay.store(batch.concat().into(), batch.len(), Resent::Never).await);
             }
         };
         stream::iter(self.messages).for_each_concurrent(SENDERS_AT_ONCE, of_sender).await;
@@ -76,11 +76,12 @@ pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Futur
             datagram if relay.framing == Framing::Gelf => chunks.take(began.elapsed(), from.ip(), datagram),
             datagram => Ok(Some(syslog::framed(datagram))),
         };
-        if let Ok(Some(message)) = message.map_err(|error| relay.of_host(from.ip()).unreadable(error)) {
+        if let Ok(Some(message)) = message.map_err(|error| relay.of_host(from.ip()).failed(error.into())) {
             waiting.add(relay, from.ip(), message);
         }
         if let lost @ 1.. = chunks.lost() {
-            relay.intake.metrics.discarded("chunks_missing", lost);
+            relay.intake.metrics.ingest.refused(relay.protocol(), "chunks_missing", lost);
+            relay.complain(&"chunks of a GELF message did not arrive in time: use TCP");
         }
     }
     if !storing.is_terminated() {

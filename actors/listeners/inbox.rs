@@ -14,8 +14,20 @@ use crate::site::memory::Charge;
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) body: Bytes,
-    /// What their sender waits for.
-    pub(super) ack: Option<Vec<u8>>,
+    pub(super) messages: usize,
+    /// Only a Fluent message is ever anything but batched.
+    pub(super) handling: Handling,
+}
+
+/// How much of an inbox is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flush {
+    /// Full batches.
+    Full,
+    /// All messages that have ended.
+    Whole,
+    /// Those, and a syslog message that no further line has continued during a pause.
+    Paused,
 }
 
 #[derive(Debug)]
@@ -40,6 +52,31 @@ impl Inbox {
         self.buffer.len()
     }
 
+    /// Those bytes.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.buffer
+    }
+
+    /// Whether it holds a syslog message that a further line may still continue.
+    pub(super) fn awaits_continuation(&self) -> bool {
+        self.framer.if_not_continued().is_some()
+    }
+
+    /// Whether it holds only the start of a Fluent message, and that start is too large to keep in memory.
+    pub(super) fn needs_spool(&self) -> bool {
+        self.whole == 0 && self.is_overflowing()
+    }
+
+    fn is_overflowing(&self) -> bool {
+        let most = if self.has_room() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BUSY_READ_BYTES };
+        self.framing == Framing::Forward && self.buffer.len() - self.whole > most
+    }
+
+    /// Stops charging for what was taken.
+    pub(super) fn release(&mut self) {
+        self.charge.shrink_to(self.buffer.len() as u64);
+    }
+
     /// Streams leave half of the memory of requests free: storing what they hold takes room as well.
     fn has_room(&self) -> bool {
         self.charge.account().left() >= self.charge.account().planned() / 2
@@ -58,30 +95,36 @@ impl Inbox {
         Ok(())
     }
 
-    /// The next full batch; with `flush`, or where memory is short, also one that is not full.
+    /// The next batch that is due. Where memory is short, one that is not full is due as well.
     /// What stands before a damaged place comes before its error.
-    pub(super) fn batch(&mut self, flush: bool) -> Result<Option<Batch>, ProtocolError> {
-        self.charge.shrink_to(self.buffer.len() as u64);
-        let flush = flush || !self.has_room();
+    pub(super) fn batch(&mut self, flush: Flush) -> Result<Option<Batch>, ProtocolError> {
+        self.release();
+        let is_due = flush != Flush::Full || !self.has_room() || self.is_overflowing();
         while self.whole < limits::STREAM_BATCH_BYTES && self.messages < limits::STREAM_BATCH_MESSAGES {
             let length = match self.framer.next(&self.buffer[self.whole..]) {
                 Ok(Some(length)) => length,
-                Ok(None) if !flush || self.whole == 0 => return Ok(None),
+                Ok(None) if flush == Flush::Paused && self.awaits_continuation() => {
+                    self.whole += self.framer.if_not_continued().unwrap_or_default();
+                    self.messages += 1;
+                    break;
+                }
+                Ok(None) if !is_due || self.whole == 0 => return Ok(None),
                 Err(error) if self.whole == 0 => return Err(error),
                 Ok(None) | Err(_) => break,
             };
             if self.framing == Framing::Forward
-                && let Handling::Alone { ack } = forward::handling(&self.buffer[self.whole..][..length])
+                && let handling = forward::handling(&self.buffer[self.whole..][..length])
+                && handling != Handling::Batched
             {
                 if self.whole > 0 {
                     break;
                 }
-                return Ok(Some(Batch { body: self.take(length), ack }));
+                return Ok(Some(Batch { messages: 1, body: self.take(length), handling }));
             }
             self.whole += length;
             self.messages += 1;
         }
-        Ok(Some(Batch { body: self.take(self.whole), ack: None }))
+        Ok(Some(Batch { messages: self.messages, body: self.take(self.whole), handling: Handling::Batched }))
     }
 
     /// What is left when the stream has ended.
@@ -89,7 +132,8 @@ impl Inbox {
         (!self.buffer.is_empty()).then(|| self.take(self.buffer.len()))
     }
 
-    fn take(&mut self, bytes: usize) -> Bytes {
+    /// Removes so many bytes from its start. They stay charged until the next [`Inbox::release`] or batch.
+    pub(super) fn take(&mut self, bytes: usize) -> Bytes {
         let taken = self.buffer.split_to(bytes).freeze();
         (self.whole, self.messages, self.framer) = (0, 0, Framer::new(self.framing));
         // A small rest must not hold on to a large buffer.
@@ -109,7 +153,7 @@ mod tests {
         let (mut inbox, mut all) = (Inbox::new(framing, Account::new(1 << 30).charge(0).unwrap()), Vec::new());
         for piece in stream.chunks(piece) {
             inbox.feed(piece).await.unwrap();
-            while let Some(batch) = inbox.batch(false).transpose().filter(|_| all.iter().all(Result::is_ok)) {
+            while let Some(batch) = inbox.batch(Flush::Full).transpose().filter(|_| all.iter().all(Result::is_ok)) {
                 all.push(batch.map(|batch| batch.body.len()));
             }
         }
@@ -126,7 +170,20 @@ mod tests {
 
     #[tokio::test]
     async fn messages_before_a_damaged_place_are_not_lost_with_it() {
-        let all = batches(Framing::Syslog, b"<13>good\n99999999999 <13>bad", 100).await;
-        assert!(matches!(all[..], [Ok(9), Err(ProtocolError::TooLarge { .. })]), "{all:?}");
+        let all = batches(Framing::Journal, b"A=good\n\nno field\n", 100).await;
+        assert!(matches!(all[..], [Ok(8), Err(ProtocolError::Damaged { .. })]), "{all:?}");
+    }
+
+    #[tokio::test]
+    async fn a_syslog_message_waits_for_its_further_lines_until_there_is_a_pause() {
+        let mut inbox = Inbox::new(Framing::Syslog, Account::new(1 << 30).charge(0).unwrap());
+        let mut next = async |bytes: &[u8], flush| {
+            inbox.feed(bytes).await.unwrap();
+            inbox.batch(flush).unwrap().map(|batch| batch.body)
+        };
+        assert_eq!(next(b"<13>one\n<13>two\n", Flush::Whole).await.unwrap(), "<13>one\n");
+        assert_eq!(next(b"  more\n<1", Flush::Whole).await, None);
+        assert_eq!(next(b"", Flush::Paused).await.unwrap(), "<13>two\n  more\n");
+        assert_eq!(next(b"3>three\0", Flush::Whole).await.unwrap(), "<13>three\0");
     }
 }

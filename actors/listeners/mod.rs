@@ -6,4 +6,5 @@ pub mod http;
 mod inbox;
 pub mod port;
 pub mod relay;
+pub mod spool;
 pub mod stream;

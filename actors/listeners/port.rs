@@ -84,9 +84,10 @@ impl Port {
         self.settings.protocol.name()
     }
 
-    /// Its socket, where the HTTP listener serves it.
-    pub fn http(&self) -> Option<Arc<TcpListener>> {
-        if let Socket::Http(socket) = &self.socket { Some(Arc::clone(socket)) } else { None }
+    /// Its socket and its setting `dedup`, where the HTTP listener serves it.
+    pub fn http(&self) -> Option<(Arc<TcpListener>, bool)> {
+        let Socket::Http(socket) = &self.socket else { return None };
+        Some((Arc::clone(socket), self.settings.dedup.unwrap_or(true)))
     }
 
     fn relay(&self, framing: Framing, entrance: &Entrance) -> Result<Relay, ActorError> {

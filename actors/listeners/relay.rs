@@ -10,17 +10,18 @@ use bytes::Bytes;
 use millpond::limits;
 use millpond::protocol::{Encoding, Framing, Preset, ProtocolError};
 use tokio::time::{Instant, sleep};
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::http::intake::{Intake, Refused, outcome};
 use super::inbox::Inbox;
-use crate::ingest::{Content, Landing, NOT_FORMED, Verdict};
+use crate::ingest::{Content, Landing, NOT_FORMED, Retries, Verdict};
 
 /// Who sends a batch again when this node fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Resent {
-    /// Its sender, byte for byte. The batch is known by its content, and the relay gives up after a while.
-    BySender,
+    /// A Fluent sender, byte for byte. The hash covers the chunk's id. The relay gives up after a while.
+    Chunk { hash: u128, piece: u64 },
+    /// The client of an upload, as any other request. The relay gives up after a while.
+    Upload(Retries),
     /// Nobody. Two batches with the same bytes are two, and the relay does not give up.
     Never,
 }
@@ -39,6 +40,8 @@ pub struct Relay {
 impl Relay {
     /// One for the records of a tenant.
     pub fn new(intake: Intake, framing: Framing, tenant: &str, preset: Preset) -> Self {
+        // No sender on a stream can act on a rejection.
+        let preset = Preset { lenient: true, ..preset };
         Self { intake, framing, tenant: tenant.into(), preset, complained: Arc::default() }
     }
 
@@ -56,7 +59,7 @@ impl Relay {
         Inbox::new(self.framing, self.intake.gate.empty_charge())
     }
 
-    fn protocol(&self) -> &'static str {
+    pub(super) fn protocol(&self) -> &'static str {
         match self.framing {
             Framing::Syslog => "syslog",
             Framing::Gelf => "gelf",
@@ -80,52 +83,59 @@ impl Relay {
         }
     }
 
-    /// Counts a stream or a datagram that cannot be read.
-    pub(super) fn unreadable(&self, error: ProtocolError) -> Refused {
-        let refused = Refused::from(error);
+    /// Counts and logs a message that cannot be read or received.
+    pub(super) fn failed(&self, refused: Refused) -> Refused {
         self.intake.count(self.protocol(), refused.status, None);
+        self.give_up(refused, 1)
+    }
+
+    fn give_up(&self, refused: Refused, messages: usize) -> Refused {
+        let reason = match refused.status {
+            StatusCode::PAYLOAD_TOO_LARGE => "too_large",
+            _ if refused.may_pass() => "unavailable",
+            _ => "malformed",
+        };
+        self.intake.metrics.ingest.refused(self.protocol(), reason, messages as u64);
         self.complain(&refused.why);
         refused
     }
 
-    /// Stores whole messages. Records that are refused are counted, and are no failure: sent again they would be refused again.
-    pub(super) async fn store(&self, body: Bytes, resent: Resent) -> Result<Landing, Refused> {
-        let key = match resent {
-            Resent::BySender => xxh3_128(&body),
-            Resent::Never => u128::from(self.intake.random.draw()) << 64 | u128::from(self.intake.random.draw()),
+    /// Stores so many whole messages. Records that are refused are counted and logged, and are in the landing.
+    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: Resent) -> Result<Landing, Refused> {
+        let (is_resent, draw) = (resent != Resent::Never, || self.intake.random.draw());
+        let retries = match resent {
+            Resent::Chunk { hash, piece } => Retries::by_key(format!("{hash:032x}-{piece}")),
+            Resent::Upload(retries) => Retries { draw: Some(draw()), ..retries },
+            Resent::Never => Retries::by_key(format!("{:016x}{:016x}", draw(), draw())),
         };
         let since = Instant::now();
         loop {
-            let landed = self.attempt(&body, key).await;
-            let failure = outcome(landed.as_ref()).err();
-            self.intake.count(
-                self.protocol(),
-                failure.as_ref().map_or(StatusCode::OK, |failure| failure.status),
-                landed.as_ref().ok(),
-            );
-            let Some(failure) = failure else {
+            let landed = self.attempt(&body, &retries).await;
+            let Some(failure) = outcome(landed.as_ref()).err() else {
+                self.intake.count(self.protocol(), StatusCode::OK, landed.as_ref().ok());
                 return landed.inspect(|landing| landing.refused().iter().for_each(|why| self.complain(why)));
             };
-            self.complain(&failure.why);
+            self.intake.count(self.protocol(), failure.status, None);
             // It may need more memory than there ever is.
             let is_large = matches!(landed, Ok(Landing { verdict: Verdict::Malformed(ProtocolError::NoRoom), .. }));
-            let gives_up = (resent == Resent::BySender || is_large) && since.elapsed() > limits::RELAY_PATIENCE;
+            let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_PATIENCE;
             // A node may wait outside for good. Its sender is better off at another.
             let is_outside = matches!(landed, Ok(Landing { verdict: Verdict::Unavailable(NOT_FORMED), .. }));
-            if gives_up || is_outside && resent == Resent::BySender || !failure.may_pass() {
-                return Err(failure);
+            if gives_up || is_outside && is_resent || !failure.may_pass() {
+                return Err(self.give_up(failure, messages));
             }
+            self.complain(&failure.why);
             sleep(limits::RELAY_RETRY).await;
         }
     }
 
     /// The body itself is charged by whoever holds it.
-    async fn attempt(&self, body: &Bytes, key: u128) -> Result<Landing, Refused> {
+    async fn attempt(&self, body: &Bytes, retries: &Retries) -> Result<Landing, Refused> {
         let content = self.intake.paced(Content::Sent {
             tenant: Arc::clone(&self.tenant),
             kind: self.framing.kind(),
             encoding: Encoding::Identity,
-            idempotency_key: Some(format!("{key:032x}")),
+            retries: retries.clone(),
             partial: true,
             preset: self.preset.clone(),
         })?;

@@ -3,12 +3,15 @@
 use futures_util::FutureExt as _;
 use millpond::limits;
 use millpond::protocol::ProtocolError;
+use millpond::protocol::forward::Handling;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::http::intake::Refused;
-use super::inbox::{Batch, Inbox};
+use super::inbox::{Batch, Flush, Inbox};
 use super::relay::{Relay, Resent};
+use super::spool::{self, Spooling, Stored};
 
 /// Stores what comes until the sender ends or `closing` does. What was read by then is stored too.
 ///
@@ -16,59 +19,117 @@ use super::relay::{Relay, Resent};
 /// Why the connection is closed before that.
 pub async fn serve(
     relay: &Relay,
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     closing: impl Future<Output = ()>,
 ) -> Result<(), Refused> {
-    let (mut inbox, mut piece, mut closing) =
-        (relay.inbox(), vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
+    let mut connection = Connection { relay, stream, inbox: relay.inbox(), spooling: None, acknowledges: true };
+    let (mut piece, mut closing) = (vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
     loop {
         // What is there already joins the batch. Before any wait the batch is stored.
-        let mut read = stream.read(&mut piece).now_or_never();
-        deliver(relay, &mut inbox, &mut stream, read.is_none()).await?;
+        let mut read = connection.stream.read(&mut piece).now_or_never();
+        connection.deliver(if read.is_none() { Flush::Whole } else { Flush::Full }).await?;
         if read.is_none() {
-            piece.truncate(limits::STREAM_READ_BYTES);
-            piece.shrink_to_fit();
+            if connection.spooling.is_none() {
+                piece.truncate(limits::STREAM_READ_BYTES);
+                piece.shrink_to_fit();
+            }
+            let holds_much =
+                connection.spooling.is_some() || connection.inbox.len() as u64 >= limits::BODY_STALLED_BYTES_MAX;
             read = tokio::select! {
                 biased;
-                read = stream.read(&mut piece) => Some(read),
+                read = connection.stream.read(&mut piece) => Some(read),
                 () = &mut closing => None,
-                () = sleep(limits::BODY_IDLE_TIMEOUT), if inbox.len() as u64 >= limits::BODY_STALLED_BYTES_MAX => None,
+                () = sleep(limits::CONTINUATION_WAIT), if connection.inbox.awaits_continuation() => {
+                    connection.deliver(Flush::Paused).await?;
+                    continue;
+                }
+                () = sleep(limits::BODY_IDLE_TIMEOUT), if holds_much => None,
             };
         }
         // Many senders end without the goodbye of TLS, so an error is an end like any other.
         let Some(Ok(bytes @ 1..)) = read else { break };
-        inbox.feed(&piece[..bytes]).await.map_err(|error| relay.unreadable(error))?;
+        connection.inbox.feed(&piece[..bytes]).await.map_err(|error| relay.failed(error.into()))?;
         if bytes == piece.len() {
             piece.resize(limits::STREAM_BUSY_READ_BYTES, 0);
         }
     }
-    deliver(relay, &mut inbox, &mut stream, true).await?;
-    match inbox.rest() {
-        Some(rest) => relay.store(rest, Resent::Never).await.map(drop),
+    connection.deliver(Flush::Whole).await?;
+    if connection.spooling.is_some() {
+        return Err(relay.failed(damaged("it ends within a message")));
+    }
+    match connection.inbox.rest() {
+        Some(rest) => relay.store(rest, 1, Resent::Never).await.map(drop),
         None => Ok(()),
     }
 }
 
-async fn deliver(
-    relay: &Relay,
-    inbox: &mut Inbox,
-    stream: &mut (impl AsyncWrite + Unpin),
-    flush: bool,
-) -> Result<(), Refused> {
-    while let Some(Batch { body, ack }) = inbox.batch(flush).map_err(|error| relay.unreadable(error))? {
-        let Some(ack) = ack else {
-            // It was counted and logged. To close the connection would lose what follows it as well.
-            drop(relay.store(body, Resent::Never).await);
-            continue;
-        };
-        relay.store(body, Resent::BySender).await?;
-        // A sender that has left sends the chunk again.
-        if timeout(limits::BODY_IDLE_TIMEOUT, say(stream, &ack)).await.is_err() {
-            let what = "its sender reads no acknowledgement".to_owned();
-            return Err(relay.unreadable(ProtocolError::Damaged { encoding: "Fluent forward", what }));
+fn damaged(what: &str) -> Refused {
+    ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_owned() }.into()
+}
+
+struct Connection<'r, S> {
+    relay: &'r Relay,
+    stream: S,
+    inbox: Inbox,
+    /// The Fluent chunk that the next bytes belong to, if it is too large for the inbox.
+    spooling: Option<Spooling>,
+    /// False once an acknowledgement was withheld.
+    acknowledges: bool,
+}
+
+impl<S: AsyncWrite + Unpin> Connection<'_, S> {
+    /// Stores all that is ready.
+    async fn deliver(&mut self, flush: Flush) -> Result<(), Refused> {
+        let relay = self.relay;
+        loop {
+            if let Some(mut spooling) = self.spooling.take() {
+                if !spooling.take_from(relay, &mut self.inbox).await.map_err(|why| relay.failed(why))? {
+                    self.inbox.release();
+                    self.spooling = Some(spooling);
+                    return Ok(());
+                }
+                let stored = spooling.store(relay).await?;
+                self.answer(stored).await?;
+            }
+            match self.inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
+                Some(batch) => self.store(batch).await?,
+                None if self.inbox.needs_spool() => {
+                    self.spooling = Some(Spooling::begin(&relay.intake.spool).await.map_err(|why| relay.failed(why))?);
+                }
+                None => return Ok(()),
+            }
         }
     }
-    Ok(())
+
+    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), Refused> {
+        let stored = match handling {
+            Handling::Batched => {
+                // A failure was counted and logged. To close the connection would lose what follows it as well.
+                drop(self.relay.store(body, messages, Resent::Never).await);
+                return Ok(());
+            }
+            Handling::Acknowledged(ack) => {
+                let resent = Resent::Chunk { hash: xxh3_128(&body), piece: 0 };
+                Stored { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
+            }
+            Handling::InPieces => spool::store(self.relay, body).await?,
+        };
+        self.answer(stored).await
+    }
+
+    /// Acknowledges a chunk only if it is complete. Otherwise our side of the connection is closed: some senders wait forever for an
+    /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
+    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), Refused> {
+        let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
+        self.acknowledges = is_complete;
+        let answer =
+            async { if is_complete { say(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
+        // A sender that has left sends the chunk again, so an error of the socket is none of ours.
+        match timeout(limits::BODY_IDLE_TIMEOUT, answer).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(self.relay.failed(damaged("its sender reads no acknowledgement"))),
+        }
+    }
 }
 
 pub(super) async fn say(stream: &mut (impl AsyncWrite + Unpin), words: &[u8]) -> std::io::Result<()> {

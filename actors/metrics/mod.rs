@@ -3,6 +3,7 @@
 //! Actors write counters and histograms as things happen. What only stands somewhere is read at a scrape: `standing.rs`. Every
 //! name begins with `millpond_`, but for what `process.rs` says of the process.
 
+mod ingest;
 mod process;
 mod standing;
 
@@ -21,6 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
+pub use self::ingest::{IngestMetrics, RefusedReport};
 use self::process::Process;
 use self::standing::{Actors, Standings};
 pub use self::standing::{MemoryGauges, PeerGauges, ShardGauges, Standing, Survey};
@@ -62,12 +64,13 @@ impl EncodeMetric for Late {
 
 /// The node's numbers. Shared by all actors of the node.
 pub struct Metrics {
+    /// What became of records that broke a limit.
+    pub ingest: IngestMetrics,
     registry: Registry,
     process: Registry,
     ingest_requests: Counters<2>,
     ingest_bytes: Counters<1>,
     ingest_records: Counters<1>,
-    discarded: Counters<1>,
     duplicates: Counter,
     wal_fsync: Histogram,
     wal_group_bytes: Histogram,
@@ -143,7 +146,7 @@ impl Metrics {
             ingest_requests: Family::default(),
             ingest_bytes: Family::default(),
             ingest_records: Family::default(),
-            discarded: Family::default(),
+            ingest: IngestMetrics::default(),
             duplicates: Counter::default(),
             wal_fsync: durations(),
             wal_group_bytes: group_sizes(),
@@ -200,7 +203,7 @@ impl Metrics {
             self.ingest_bytes.clone(),
         );
         registry.register("ingest_records", "Records acknowledged, by protocol", self.ingest_records.clone());
-        registry.register("discarded_records", "Records refused, by reason", self.discarded.clone());
+        self.ingest.register(registry);
         registry.register(
             "duplicate_parts",
             "Parts of repeated requests that were stored already",
@@ -290,11 +293,6 @@ impl Metrics {
             self.ingest_records.get_or_create(std::array::from_ref(&protocol)).inc_by(records);
             self.ingest_bytes.get_or_create(&[protocol]).inc_by(raw_bytes);
         }
-    }
-
-    /// Records were refused.
-    pub fn discarded(&self, reason: &'static str, records: u64) {
-        self.discarded.get_or_create(&[("reason", reason.into())]).inc_by(records);
     }
 
     /// A part came again and was skipped.
@@ -510,7 +508,7 @@ pub(crate) mod tests {
         metrics.unknown_path();
         metrics.ingested("loki", 204, 10, 1_000);
         metrics.ingested("loki", 400, 0, 0);
-        metrics.discarded("line_too_long", 2);
+        metrics.ingest.refused("loki", "line_too_long", 2);
         metrics.duplicate();
         metrics.wal_committed(4_096, Duration::from_millis(2), 64 << 20);
         metrics.committed(Duration::from_millis(5));

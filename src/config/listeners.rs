@@ -63,6 +63,8 @@ pub struct Listener {
     /// Whether everybody who reaches it may send, also without TLS.
     #[serde(default)]
     pub insecure: bool,
+    /// Whether an HTTP request without a key is a retry if an equal body was stored. Absent means that it is.
+    pub dedup: Option<bool>,
 }
 
 /// How the node's own port is secured.
@@ -87,6 +89,10 @@ impl Listener {
             (
                 self.shared_key_file.is_some() && self.protocol != ListenerProtocol::Forward,
                 "`shared_key_file` is for the protocol \"forward\" alone",
+            ),
+            (
+                self.dedup.is_some() && !is_http,
+                "`dedup` is only for the protocol \"http\"; other ports store equal messages each time",
             ),
             (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is no name of a tenant"),
             (self.labels.len() > limits::LABELS_MAX, "`labels` names more than a stream may have"),

@@ -8,6 +8,19 @@ use super::{KIB, MIB, REQUEST_INFLATED_BYTES_MAX};
 pub const REQUEST_SPREAD_BYTES_MAX: usize = 2 * REQUEST_INFLATED_BYTES_MAX;
 /// Members of one document, and items of one list of OTLP in JSON other than records.
 pub const DOCUMENT_MEMBERS_MAX: usize = 8 * KIB;
+/// Further members that a decoder keeps. It may take so many for the text, the time and labels, and the record still shows that it had
+/// too many.
+pub const DOCUMENT_MEMBERS_SPARE: usize = 64;
+/// A Fluent chunk, as it was sent and once it is inflated. Fluentd's file buffer makes chunks of 256 MB by default.
+pub const CHUNK_BYTES_MAX: usize = 1024 * MIB;
+/// The tag of such a chunk, and its options. Both have some tens of bytes.
+pub const CHUNK_TAG_BYTES_MAX: usize = 16 * KIB;
+/// A Fluent message that grows beyond this is spooled to disk. Fluent Bit's chunks of 2 MB stay in memory.
+pub const SPOOL_FROM_BYTES: usize = 4 * MIB;
+/// All spooled chunks of a node. A sender that finds no room is disconnected, and sends its chunk again.
+pub const SPOOL_BYTES_MAX: u64 = 4 * CHUNK_BYTES_MAX as u64;
+/// How long a syslog message without a length waits for a line that continues it.
+pub const CONTINUATION_WAIT: Duration = Duration::from_millis(100);
 /// Items of one bulk request; 413 above. Clients send some thousands, and the answer names each.
 pub const BULK_ITEMS_MAX: usize = 64 * KIB;
 /// The name of an index and the id of a document, as Elasticsearch bounds the latter.

@@ -1,7 +1,7 @@
 //! A record that is a JSON object or a map like it. `crate::reader` says which member is its text and which its time.
 //!
 //! Members of inner objects become fields with dotted names. A document without a text, or with more than a record has room for in its
-//! fields, is stored whole as the text. So no member is lost.
+//! fields, is stored whole as the text. So no member is lost, unless that text would be too long as well: see `repair.rs`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,9 +11,12 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, SeqAcces
 
 use super::gather::{Found, Pairs};
 use super::{ProtocolError, RefusalReason, members};
-use crate::limits::{DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
+use crate::limits::{
+    DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX,
+    METADATA_FIELDS_MAX,
+};
 use crate::reader::json::Any;
-use crate::reader::{mended, text_and_time};
+use crate::reader::{is_time_name, mended, text_and_time};
 use crate::record::Text;
 use crate::time::Moment;
 
@@ -62,15 +65,15 @@ impl Nested {
         Self(vec![b'{'])
     }
 
-    /// Adds an item, or with a name a member. One that no record could hold is cut, and its record refused.
+    /// Adds an item, or with a name a member. One that no record could hold is cut, and its record is marked as truncated.
     pub(super) fn push(&mut self, name: Option<&Text>, value: Option<&Any>) {
         let json = &mut self.0;
-        if json.len() > crate::limits::LINE_BYTES_MAX {
+        if json.len() > LINE_BYTES_MAX {
             return;
         }
         let quote = |json: &mut Vec<u8>, text: &Text| {
             let text = text.as_str();
-            let text = &text[..text.ceil_char_boundary(crate::limits::LINE_BYTES_MAX)];
+            let text = &text[..text.ceil_char_boundary(LINE_BYTES_MAX)];
             serde_json::to_writer(json, text).expect("memory takes every write");
         };
         if json.len() > 1 {
@@ -113,21 +116,17 @@ impl Document {
             let (document, rest) = members::read(bytes, std::str::from_utf8(bytes).ok()?)?;
             rest.is_empty().then_some(document)
         };
-        parse(bytes).or_else(|| parse(&mended(bytes)?)).ok_or(RefusalReason::Malformed)?.bounded()
+        parse(bytes).or_else(|| parse(&mended(bytes)?)).ok_or(RefusalReason::Malformed)
     }
 
-    /// Adds a member. One more than the bound is enough to refuse them all.
+    /// Adds a member. Those past the bound are left out, and a record with that many is marked as truncated.
     #[inline]
     pub(super) fn push(&mut self, name: Text, value: Option<Any>) {
         if let Some(value) = value
-            && self.0.len() <= DOCUMENT_MEMBERS_MAX
+            && self.0.len() < DOCUMENT_MEMBERS_MAX + DOCUMENT_MEMBERS_SPARE
         {
             self.0.push((name, value));
         }
-    }
-
-    pub(super) fn bounded(self) -> Result<Self, RefusalReason> {
-        if self.0.len() > DOCUMENT_MEMBERS_MAX { Err(RefusalReason::TooManyFields) } else { Ok(self) }
     }
 
     fn position(&self, wanted: &str) -> Option<usize> {
@@ -141,6 +140,11 @@ impl Document {
 
     pub(super) fn take_text(&mut self, wanted: &str) -> Option<Text> {
         self.take(wanted).map(|value| value.text)
+    }
+
+    /// Whether it has a member of this name.
+    pub(super) fn has(&self, wanted: &str) -> bool {
+        self.position(wanted).is_some()
     }
 
     /// Takes a time away. One that is not understood stays.
@@ -166,7 +170,9 @@ impl Document {
     pub(super) fn found(mut self, time: Option<i64>, moment: &Moment) -> Found {
         let (text, own) = text_and_time(&mut self.0, moment);
         let own = own.filter(|(own, _)| time.is_none() && *own >= EARLIEST);
-        Found { time: time.or(own.map(|(time, _)| time)), ..self.with_text_at(text, own.map(|(_, at)| at)) }
+        let time = time.or(own.map(|(time, _)| time));
+        let has_invalid_time = time.is_none() && self.0.iter().any(|(name, _)| is_time_name(name));
+        Found { time, has_invalid_time, ..self.with_text_at(text, own.map(|(_, at)| at)) }
     }
 
     /// As a record whose text is the member of this name.
@@ -181,16 +187,23 @@ impl Document {
         let fits = self.0.len() <= FIELDS_MAX
             && others().all(|(name, _)| (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()))
             && others().map(|(name, value)| name.len() + value.text.len()).sum::<usize>() <= BYTES_MAX;
-        let Some(text) = text.filter(|_| fits) else {
+        if text.is_none() || !fits {
             let mut whole = Nested::object();
             self.0.iter().for_each(|(name, value)| whole.push(Some(name), Some(value)));
             found.text = whole.finish().text;
-            self.flatten_into(&mut found.in_text);
-            return found;
-        };
-        found.text = self.0.remove(text).1.text;
-        if let Some(time) = time {
-            self.0.remove(time - usize::from(time > text));
+            let is_complete = self.0.len() <= DOCUMENT_MEMBERS_MAX;
+            if is_complete && (text.is_none() || found.text.len() <= LINE_BYTES_MAX) {
+                self.flatten_into(&mut found.in_text);
+                return found;
+            }
+        }
+        let mut taken = [text, time];
+        taken.sort_unstable();
+        for at in taken.into_iter().rev().flatten() {
+            let (_, value) = self.0.remove(at);
+            if Some(at) == text {
+                found.text = value.text;
+            }
         }
         self.flatten_into(&mut found.fields);
         found
@@ -254,7 +267,7 @@ pub(super) fn each_document(
     let (between, end) = if list.is_some() { (",", "]") } else { ("", "") };
     let (mut next, mut taken) = (list.or(Some(json)), 0_usize);
     while let Some((document, rest)) = next.and_then(|json| members::read(body.buffer(), json)) {
-        take(document.bounded())?;
+        take(Ok(document))?;
         if rest.strip_prefix(end).is_some_and(|after| members::trimmed(after).is_empty()) {
             return Ok(());
         }

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::document::Document;
 use super::gather::{Found, Gather};
 use super::{ProtocolError, RefusalReason};
+use crate::label::Labels;
 use crate::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
 use crate::record::Text;
 
@@ -70,6 +71,8 @@ pub struct Item {
     pub id: Option<Text>,
     /// What became of it.
     pub fate: Fate,
+    /// Its stream, if it was accepted and has no key of its own.
+    pub stream: Option<Labels>,
 }
 
 impl Item {
@@ -79,7 +82,7 @@ impl Item {
         }
         let own = |text: Text| Text::from(text.as_str());
         let id = id.filter(|id| !id.is_empty()).map(own);
-        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, fate: Fate::Accepted })
+        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, fate: Fate::Accepted, stream: None })
     }
 
     fn read(line: &Bytes, gather: &Gather<'_>) -> Result<Self, &'static str> {
@@ -106,15 +109,18 @@ impl Item {
 
     fn take(mut self, source: &Bytes, gather: &mut Gather<'_>) -> Result<Self, ProtocolError> {
         let found = self.found(source, gather);
-        let refused = match &self.id {
-            None => gather.take(found)?,
+        let taken = match &self.id {
+            None => gather.take(found)?.map(|labels| Some(labels.clone())),
             Some(id) => {
                 let version = if self.action == Action::Create { 0 } else { xxh3_128(source) };
                 let key = format!("{}\n{}\n{}\n{version:x}", self.index.len(), self.index.as_str(), id.as_str());
-                gather.take_keyed(found, key)?
+                gather.take_keyed(found, key)?.map(|()| None)
             }
         };
-        self.fate = refused.map_or(Fate::Accepted, Fate::Refused);
+        (self.fate, self.stream) = match taken {
+            Ok(stream) => (Fate::Accepted, stream),
+            Err(reason) => (Fate::Refused(reason), None),
+        };
         Ok(self)
     }
 }

@@ -4,132 +4,201 @@
 //! [tag, time, record, options?]               Message
 //! [tag, [[time, record], ..], options?]       Forward
 //! [tag, bytes of entries, options?]           PackedForward; with options.compressed in gzip or zstd
-//! time = seconds | extension 0 (seconds u32, nanoseconds u32) | [time, metadata]
+//! time = seconds | extension 0 (seconds u32, nanoseconds u32) | MessagePack's timestamp | [time, metadata]
 //! ```
 //!
-//! The tag becomes a label, and the service where the record names none.
+//! The tag becomes a label, and the service where the record names none. A sender resends a message until it is acknowledged, so an
+//! entry that cannot be read is stored as text. `chunk.rs` turns compressed and large messages into plain ones of bounded size.
 
 use bytes::Bytes;
 use serde::Serialize;
 
 use super::document::Document;
 use super::gather::{Found, Gather};
-use super::msgpack::{Cursor, Token};
-use super::{BodyKind, Encoding, ProtocolError, RefusalReason, Room, inflate};
+use super::msgpack::{Cursor, Token, head};
+use super::{ProtocolError, RefusalReason, judge};
+use crate::limits::STREAM_BATCH_BYTES;
 use crate::record::Text;
 use crate::time::{Moment, to_nanos};
 
-const NO_ENTRY: RefusalReason = RefusalReason::Unreadable("an entry is no time with a map");
-const NO_MESSAGE: RefusalReason = RefusalReason::Unreadable("a message is no list of a tag and entries");
+const NO_ENTRY: RefusalReason = RefusalReason::Unreadable("an entry must be a time and a map");
+const NO_MESSAGE: RefusalReason = RefusalReason::Unreadable("a message must be an array of a tag and entries");
 /// Fluent Bit marks the start and the end of a group of entries by these seconds.
 const GROUP_MARKS: [u32; 2] = [u32::MAX, u32::MAX - 1];
 
+/// How a message holds its entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// One time and one record.
+    Single,
+    /// An array of entries, after a header of so many bytes.
+    Listed { header: usize },
+    /// A string of entries, after a header of so many bytes.
+    Packed { header: usize },
+}
+
+impl Mode {
+    /// Tells the mode from the bytes that follow the tag.
+    pub(super) fn of(bytes: &[u8]) -> Option<Self> {
+        Some(match head(bytes, 0)? {
+            (Token::List(_), header) => Self::Listed { header },
+            // Packed entries never start with a digit; a time that is written as text does.
+            (Token::Bytes(data), _) if data.is_empty() || !bytes.get(data.start)?.is_ascii_digit() => {
+                Self::Packed { header: data.start }
+            }
+            _ => Self::Single,
+        })
+    }
+}
+
+/// What a message says after its entries.
+#[derive(Debug)]
+pub(super) struct Options {
+    pub(super) ack: Option<Vec<u8>>,
+    pub(super) compression: Option<String>,
+    /// Fluent Bit also forwards metrics and traces.
+    pub(super) has_logs: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { ack: None, compression: None, has_logs: true }
+    }
+}
+
+impl Options {
+    pub(super) fn read(mut cursor: Cursor<'_>) -> Option<Self> {
+        let mut options = Document::default();
+        if cursor.peek()? != Token::Nil {
+            cursor.members(&mut options)?;
+        }
+        Some(Self {
+            ack: options.take_text("chunk").map(|chunk| encode(&serde_json::json!({ "ack": chunk.as_str() }))),
+            compression: options
+                .take_text("compressed")
+                .map(|name| name.as_str().to_owned())
+                .filter(|name| name != "text"),
+            has_logs: options.take_text("fluent_signal").is_none_or(|signal| signal.as_bytes() == b"0"),
+        })
+    }
+}
+
 struct Message<'b> {
     tag: Text,
-    /// What follows the tag.
-    entries: Cursor<'b>,
-    options: Document,
+    mode: Mode,
+    /// The bytes between the tag and the options.
+    entries: &'b [u8],
+    options: Options,
 }
 
 impl<'b> Message<'b> {
     fn read(mut cursor: Cursor<'b>) -> Option<Self> {
         let Token::List(items @ 2..=4) = cursor.next()? else { return None };
-        let (tag, entries) = (cursor.any(1)?.map(|tag| tag.text).unwrap_or_default(), cursor.value()?);
-        let is_single = !matches!(entries.peek()?, Token::List(_) | Token::Bytes(_));
-        if is_single {
+        let (tag, start) = (cursor.any(1)?.map(|tag| tag.text).unwrap_or_default(), cursor.value()?.at);
+        let mode = Mode::of(&cursor.body[start..])?;
+        if mode == Mode::Single {
             cursor.value().filter(|_| items > 2)?;
         }
-        let mut options = Document::default();
-        if items > 2 + u64::from(is_single) && cursor.peek()? != Token::Nil {
-            cursor.members(&mut options)?;
-        }
-        Some(Self { tag, entries, options })
+        let has_options = items > 2 + u64::from(mode == Mode::Single);
+        let options = if has_options { Options::read(cursor)? } else { Options::default() };
+        Some(Self { tag, mode, entries: &cursor.body[start..cursor.at], options })
     }
 
-    fn take(mut self, gather: &mut Gather<'_>, room: Room<'_>) -> Result<(), ProtocolError> {
-        if self.options.take_text("fluent_signal").is_some_and(|signal| signal.as_bytes() != b"0") {
-            return gather.take(Err(RefusalReason::Unreadable("it holds metrics or traces, and no logs"))).map(drop);
+    fn take(self, body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        if !self.options.has_logs {
+            return gather.take(Err(RefusalReason::Unreadable("it holds metrics or traces; send logs only"))).map(drop);
         }
-        let mut cursor = self.entries;
-        match cursor.next() {
-            Some(Token::List(entries)) => (0..entries).try_for_each(|_| self.listed(&mut cursor, gather)),
-            Some(Token::Bytes(packed)) => {
-                let compressed = self.options.take_text("compressed");
-                let inflated =
-                    Encoding::from_header(compressed.as_ref().map(Text::as_str).filter(|name| *name != "text"))
-                        .and_then(|encoding| inflate(BodyKind::Forward, encoding, cursor.body.slice(packed), room));
-                let body = match inflated {
-                    Err(error @ (ProtocolError::NoRoom | ProtocolError::TooLarge { .. })) => return Err(error),
-                    Err(_) => {
-                        return gather.take(Err(RefusalReason::Unreadable("its entries cannot be inflated"))).map(drop);
+        let entries = body.slice_ref(self.entries);
+        let (Mode::Listed { header } | Mode::Packed { header }) = self.mode else {
+            let found = entry(&mut Cursor { body: &entries, at: 0 }, &gather.moment);
+            return self.keep(found.unwrap_or_else(|| unreadable(&entries, NO_ENTRY)), gather);
+        };
+        let mut cursor = Cursor { body: &entries, at: header };
+        while cursor.at < entries.len() {
+            let before = cursor;
+            let is_pair = cursor.next() == Some(Token::List(2));
+            let found = is_pair.then(|| entry(&mut cursor, &gather.moment)).flatten().unwrap_or_else(|| {
+                // Damaged bytes read as many small values. Up to the next entry they make one record.
+                cursor = before;
+                while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(Token::List(2))) {
+                    if cursor.value().is_none() {
+                        cursor.at = entries.len();
                     }
-                    Ok(body) => body,
-                };
-                let mut cursor = Cursor { body: &body, at: 0 };
-                while cursor.at < body.len() {
-                    self.listed(&mut cursor, gather)?;
                 }
-                Ok(())
-            }
-            _ => gather.take(self.entry(&mut { self.entries }, &gather.moment)).map(drop),
-        }
-    }
-
-    /// Takes the `[time, record]` at the cursor, and passes over it whatever it is.
-    fn listed(&self, cursor: &mut Cursor<'_>, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-        let before = *cursor;
-        let found =
-            if cursor.next() == Some(Token::List(2)) { self.entry(cursor, &gather.moment) } else { Err(NO_ENTRY) };
-        if found.is_err() {
-            *cursor = before;
-            if cursor.value().is_none() {
-                cursor.at = cursor.body.len();
+                unreadable(&entries.slice(before.at..cursor.at), NO_ENTRY)
+            });
+            if !GROUP_MARKS.iter().any(|mark| found.time == to_nanos((*mark).into(), 0)) {
+                self.keep(found, gather)?;
             }
         }
-        let is_mark = |found: &Found| GROUP_MARKS.iter().any(|mark| found.time == to_nanos((*mark).into(), 0));
-        if found.as_ref().is_ok_and(is_mark) { Ok(()) } else { gather.take(found).map(drop) }
+        Ok(())
     }
 
-    fn entry(&self, cursor: &mut Cursor<'_>, moment: &Moment) -> Result<Found, RefusalReason> {
-        let (mut record, mut metadata) = (Document::default(), Document::default());
-        let has_metadata = cursor.peek() == Some(Token::List(2)) && cursor.next().is_some();
-        let time = time(cursor, moment).ok_or(NO_ENTRY)?;
-        if has_metadata {
-            cursor.members(&mut metadata).ok_or(NO_ENTRY)?;
-        }
-        cursor.members(&mut record).ok_or(NO_ENTRY)?;
-        // Zero stands for no time.
-        let mut found = record.bounded()?.found(Some(time).filter(|time| *time != 0), moment);
-        metadata.flatten_into(&mut found.fields);
+    fn keep(&self, mut found: Found, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         found.service = Some(self.tag.clone());
         found.label("tag", Some(self.tag.clone()));
-        Ok(found)
+        gather.take(Ok(found)).map(drop)
     }
 }
 
-fn time(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<i64> {
+/// Keeps bytes as JSON if they are one value, and as text otherwise.
+fn unreadable(bytes: &Bytes, why: RefusalReason) -> Found {
+    let mut cursor = Cursor { body: bytes, at: 0 };
+    let value = cursor.any(1).flatten().filter(|_| cursor.at == bytes.len());
+    Found::unreadable(value.map_or_else(|| judge::text(bytes, 0..bytes.len()), |value| value.text), why)
+}
+
+/// Reads a time and a record.
+fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<Found> {
+    let (mut record, mut metadata) = (Document::default(), Document::default());
+    let has_metadata = cursor.peek() == Some(Token::List(2)) && cursor.next().is_some();
+    let mut written = cursor.value()?;
+    let time = time(written, moment);
+    if has_metadata {
+        cursor.members(&mut metadata)?;
+    }
+    // Zero stands for no time.
+    let own = time.filter(|time| *time != 0);
+    let mut found = match cursor.peek()? {
+        Token::Map(_) => cursor.members(&mut record).map(|()| record.found(own, moment))?,
+        _ => Found { time: own, ..Found::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY) },
+    };
+    if time.is_none() {
+        found.invalid_time(written.any(1)?.map(|any| any.text).unwrap_or_default());
+    }
+    metadata.flatten_into(&mut found.fields);
+    Some(found)
+}
+
+fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
+    let number = |bytes: &[u8]| bytes.iter().fold(0, |all, byte| all << 8 | i64::from(*byte));
     match cursor.next()? {
         Token::Nil => Some(0),
         Token::Whole(number) => moment.read(&number.to_string()),
         Token::Real(number) => moment.read(&number.to_string()),
-        Token::Extension(range) => {
-            let both = u64::from_be_bytes(cursor.body[range].strip_prefix(&[0])?.try_into().ok()?);
-            to_nanos((both >> 32).cast_signed(), (both & 0xffff_ffff).cast_signed())
-        }
-        Token::Truth(_) | Token::Bytes(_) | Token::List(_) | Token::Map(_) => None,
+        Token::Bytes(range) => moment.read(std::str::from_utf8(&cursor.body[range]).ok()?),
+        Token::Extension(range) => match cursor.body[range].split_first()? {
+            (0, data) if data.len() == 8 => to_nanos(number(&data[..4]), number(&data[4..])),
+            // MessagePack's own timestamp is type -1, in three sizes.
+            (0xff, data) if data.len() == 4 => to_nanos(number(data), 0),
+            (0xff, data) if data.len() == 8 => to_nanos(number(data) & ((1 << 34) - 1), number(&data[..4]) >> 2),
+            (0xff, data) if data.len() == 12 => to_nanos(number(&data[4..]), number(&data[..4])),
+            _ => None,
+        },
+        Token::Truth(_) | Token::List(_) | Token::Map(_) => None,
     }
 }
 
-pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>, room: Room<'_>) -> Result<(), ProtocolError> {
+pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     let mut cursor = Cursor { body, at: 0 };
     while cursor.at < body.len() {
         let cut = || ProtocolError::Damaged { encoding: "Fluent forward", what: "it ends within a message".to_owned() };
         let message = cursor.value().ok_or_else(cut)?;
         match Message::read(message) {
-            Some(message) => message.take(gather, room)?,
+            Some(message) => message.take(body, gather)?,
             // A heartbeat.
             None if message.peek() == Some(Token::Nil) => {}
-            None => drop(gather.take(Err(NO_MESSAGE))?),
+            None => gather.take(Ok(unreadable(&body.slice(message.at..cursor.at), NO_MESSAGE))).map(drop)?,
         }
     }
     Ok(())
@@ -144,19 +213,22 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 pub enum Handling {
     /// It is stored together with its neighbours.
     Batched,
-    /// It is stored by itself: it has a `chunk`, or may inflate to a whole request.
-    Alone {
-        /// What it is answered with once it is stored.
-        ack: Option<Vec<u8>>,
-    },
+    /// It is stored by itself, and then answered with these bytes.
+    Acknowledged(Vec<u8>),
+    /// It is compressed or large, and must be read as a [`Chunk`](super::Chunk).
+    InPieces,
 }
 
 /// That of a whole message.
 pub fn handling(message: &[u8]) -> Handling {
+    if message.len() > STREAM_BATCH_BYTES {
+        return Handling::InPieces;
+    }
     let body = Bytes::copy_from_slice(message);
-    let mut options = Message::read(Cursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default();
-    let ack = options.take_text("chunk").map(|chunk| encode(&serde_json::json!({ "ack": chunk.as_str() })));
-    if ack.is_some() || options.take("compressed").is_some() { Handling::Alone { ack } } else { Handling::Batched }
+    match Message::read(Cursor { body: &body, at: 0 }).map(|message| message.options).unwrap_or_default() {
+        Options { compression: Some(_), has_logs: true, .. } => Handling::InPieces,
+        Options { ack, .. } => ack.map_or(Handling::Batched, Handling::Acknowledged),
+    }
 }
 
 /// The greeting of a server that has a shared key and asks for no user.

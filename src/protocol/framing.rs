@@ -3,12 +3,12 @@
 //! So a listener can hand whole messages to a decoder piece by piece, and holds no more than a batch and the message that it is in.
 
 use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// The protocols that come as a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// A length before each message, or a line break or a zero byte behind it.
+    /// A length before each message, a zero byte behind it, or a line break before the next one.
     Syslog,
     /// A zero byte behind each.
     Gelf,
@@ -36,7 +36,7 @@ pub struct Framer {
     framing: Framing,
     /// Bytes of the message that were looked at.
     seen: usize,
-    /// Where the field of a journal entry begins that is not whole yet.
+    /// Where the field of a journal entry, or the line of a syslog message, begins that is not whole yet.
     field: usize,
     /// Values of MessagePack that must still come.
     open: u64,
@@ -55,21 +55,49 @@ impl Framer {
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let length = match self.framing {
             Framing::Syslog => match syslog::counted(bytes) {
-                Some(message) if message.end > REQUEST_BYTES_MAX => Some(message.end),
                 Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
-                None => self.find(bytes, b'\n', 0).map(|end| end + 1),
+                None => self.lines(bytes),
             },
             Framing::Gelf => self.find(bytes, 0, 0).map(|end| end + 1),
             Framing::Forward => self.value(bytes)?,
             Framing::Journal => self.entry(bytes)?,
         };
-        if length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX {
-            return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
-        }
+        let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
+            (false, _) => length,
+            // The rest is read as a further message. To give up here would lose all that follows.
+            (true, Framing::Syslog | Framing::Gelf) => Some(REQUEST_BYTES_MAX),
+            (true, Framing::Forward | Framing::Journal) => {
+                return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
+            }
+        };
         if length.is_some() {
             *self = Self::new(self.framing);
         }
         Ok(length)
+    }
+
+    /// The length that the message has if no further line continues it. Only a pause can tell that of a syslog message.
+    pub fn if_not_continued(&self) -> Option<usize> {
+        (self.framing == Framing::Syslog && self.field > 0).then_some(self.field)
+    }
+
+    /// A syslog message with the lines that continue it. A line that would make it too long starts a record of its own.
+    fn lines(&mut self, bytes: &[u8]) -> Option<usize> {
+        loop {
+            let is_continued = self.field > 0;
+            if is_continued && syslog::starts_message(&bytes[self.field..]) {
+                return Some(self.field);
+            }
+            let end = self.find(bytes, b'\n', 0);
+            if is_continued && self.seen > LINE_BYTES_MAX {
+                return Some(self.field);
+            }
+            let end = end?;
+            if bytes[end] == 0 || syslog::after_priority(bytes).is_none() {
+                return Some(end + 1);
+            }
+            (self.field, self.seen) = (end + 1, end + 1);
+        }
     }
 
     fn find(&mut self, bytes: &[u8], one: u8, other: u8) -> Option<usize> {

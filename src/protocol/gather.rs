@@ -1,12 +1,14 @@
 //! From records as a decoder finds them to streams: which fields become labels, and what the service is called.
 //!
-//! Every protocol that sends single records goes through here, so these rules are written once.
+//! Every protocol that sends single records goes through here, so these rules are written once. So is the policy for a record that
+//! breaks a limit: it is repaired, because these senders drop what is rejected or resend it forever.
 
 use super::judge::{Judge, Metadata, SERVICE_NAME, Stamp};
 use super::level::{DETECTED_LEVEL, Level, of_fields};
+use super::repair::{ORIGINAL_TIMESTAMP, Repair, UNREADABLE, fit};
 use super::streams::Streams;
 use super::{Acceptance, BodyPosition, Intake, Keyed, Preset, ProtocolError, Refusal, RefusalReason};
-use crate::label::label_name;
+use crate::label::{Labels, label_name};
 use crate::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX, REQUEST_SPREAD_BYTES_MAX};
 use crate::record::{Record, StreamRecords, Text};
 use crate::time::Moment;
@@ -31,6 +33,10 @@ const SERVICE_FIELDS: [&str; 9] = [
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) time: Option<i64>,
+    /// Whether it came with a time that cannot be read. The original is among its fields or in its text.
+    pub(super) has_invalid_time: bool,
+    /// How the decoder has changed it already.
+    pub(super) repair: Option<Repair>,
     pub(super) text: Text,
     pub(super) labels: Pairs,
     pub(super) fields: Pairs,
@@ -53,6 +59,19 @@ fn is_named(name: &Text, wanted: &str) -> bool {
 }
 
 impl Found {
+    /// A message that does not have the form of its protocol, kept as text.
+    pub(super) fn unreadable(text: Text, why: RefusalReason) -> Self {
+        let mut found = Self { text, repair: Some(Repair::Unreadable), ..Self::default() };
+        found.field(UNREADABLE, Some(why.to_string().into()));
+        found
+    }
+
+    /// Keeps a time that cannot be read as a field.
+    pub(super) fn invalid_time(&mut self, written: Text) {
+        self.has_invalid_time = true;
+        self.fields.push((ORIGINAL_TIMESTAMP, written));
+    }
+
     /// Adds a field, unless it is absent or empty.
     #[inline]
     pub(super) fn field(&mut self, name: &'static str, value: Option<Text>) {
@@ -125,7 +144,7 @@ impl<'a> Gather<'a> {
         Self {
             preset,
             moment: preset.zone.map_or(utc, |zone| Moment { zone: zone.0, ..utc }),
-            judge: Judge::new(acceptance),
+            judge: Judge::new(acceptance, true),
             streams: Streams::default(),
             promoted: preset.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect(),
             keyed: Vec::new(),
@@ -134,14 +153,21 @@ impl<'a> Gather<'a> {
         }
     }
 
-    /// Whether the next record would be refused with this time, for a decoder that then gives it another.
-    pub(super) fn is_ahead(&mut self, time: i64) -> bool {
+    /// Whether this time will be replaced by the time of arrival.
+    pub(super) fn is_ahead(&self, time: i64) -> bool {
         self.judge.is_ahead(time)
     }
 
-    /// Takes the next record, or why it is none. Says why it is refused.
-    pub(super) fn take(&mut self, found: Result<Found, RefusalReason>) -> Result<Option<RefusalReason>, ProtocolError> {
-        Ok(self.judge(found)?.map(|(stream, record)| self.streams.list[stream].records.push(record)).err())
+    /// Takes the next record, or why it is none. Returns the labels of its stream, or why it is refused.
+    pub(super) fn take(
+        &mut self,
+        found: Result<Found, RefusalReason>,
+    ) -> Result<Result<&Labels, RefusalReason>, ProtocolError> {
+        Ok(self.judge(found)?.map(|(stream, record)| {
+            let stream = &mut self.streams.list[stream];
+            stream.records.push(record);
+            &stream.labels
+        }))
     }
 
     /// The same for a record that has a key of its own.
@@ -149,13 +175,13 @@ impl<'a> Gather<'a> {
         &mut self,
         found: Result<Found, RefusalReason>,
         key: String,
-    ) -> Result<Option<RefusalReason>, ProtocolError> {
+    ) -> Result<Result<(), RefusalReason>, ProtocolError> {
         let taken = self.judge(found)?.map(|(stream, record)| {
             let mut stream = StreamRecords { labels: self.streams.list[stream].labels.clone(), records: vec![record] };
             self.judge.accept(&stream.labels, &mut stream.records);
             self.keyed.push(Keyed { item: self.records - 1, key, stream });
         });
-        Ok(taken.err())
+        Ok(taken)
     }
 
     fn judge(
@@ -168,7 +194,8 @@ impl<'a> Gather<'a> {
             Ok(mut found) => self.place(&mut found)?.map(|stream| (stream, found)),
             Err(reason) => Err(reason),
         };
-        let (stream, Found { time, text, mut fields, in_text, level, .. }) = match placed {
+        let (stream, Found { time, has_invalid_time, repair, mut text, mut fields, in_text, level, .. }) = match placed
+        {
             Ok(placed) => placed,
             Err(reason) => return self.judge.unreadable(Refusal { at, column: None, reason }).map(|()| Err(reason)),
         };
@@ -177,7 +204,12 @@ impl<'a> Gather<'a> {
         if let Some(level) = level.filter(|_| fields.iter().all(|(name, _)| *name != DETECTED_LEVEL)) {
             fields.push((DETECTED_LEVEL, level.text()));
         }
-        let stamp = time.map_or(Stamp::Intake { is_strange: false }, Stamp::At);
+        let mut stamp = time.map_or(Stamp::Intake { is_strange: has_invalid_time }, Stamp::At);
+        fields.extend(self.judge.retime(&mut stamp));
+        let of_time = (time.is_none() && has_invalid_time).then_some(Repair::InvalidTimestamp);
+        for repair in [repair, of_time, fit(&mut text, &mut fields)].into_iter().flatten() {
+            self.judge.repaired(repair);
+        }
         Ok(self.judge.judged(at, stamp, text, Metadata::of(fields))?.map(|record| (stream, record)))
     }
 
@@ -200,7 +232,8 @@ impl<'a> Gather<'a> {
         self.streams.find(&mut self.judge, &found.labels, None)
     }
 
-    pub(super) fn finish(self) -> Intake {
+    pub(super) fn finish(mut self) -> Intake {
+        self.judge.depends_on_version();
         Intake { keyed: self.keyed, ..self.streams.close(self.judge) }
     }
 }

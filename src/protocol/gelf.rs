@@ -5,7 +5,8 @@
 //! chunk = 0x1e 0x0f, id (8 bytes), number (1), count (1), data
 //! ```
 //!
-//! `host` becomes a label. Further fields lose their underscore.
+//! `host` becomes a label. Further fields lose their underscore. A port sends no response, so there a message that is not valid GELF
+//! is stored as text.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 
 use super::document::{Document, each_document};
 use super::gather::{Found, Gather};
-use super::{BodyKind, Encoding, ProtocolError, RefusalReason, inflate};
+use super::{BodyKind, Encoding, ProtocolError, RefusalReason, inflate, judge};
 use crate::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ_BYTES_MAX};
 use crate::record::Text;
 
@@ -23,13 +24,14 @@ use crate::record::Text;
 const CHUNK_OVERHEAD: usize = 512;
 
 fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
-    let has = |message: &Document, wanted: &[u8]| message.0.iter().any(|(name, _)| name.as_bytes() == wanted);
-    let text = ["short_message", "message", "full_message"].into_iter().find(|name| has(&message, name.as_bytes()));
-    let text = text.ok_or(RefusalReason::Missing("short_message"))?;
+    let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.has(name));
+    // Without its text the whole message is the line.
+    let text = text.or(gather.preset.lenient.then_some("message")).ok_or(RefusalReason::Missing("short_message"))?;
     message.take("version");
     let (time, host) = (message.take_time("timestamp", &gather.moment), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
-    let mut found = Found { time, service: facility.map(|(_, value)| value.text.clone()), ..message.with_text(text) };
+    let (service, has_invalid_time) = (facility.map(|(_, value)| value.text.clone()), message.has("timestamp"));
+    let mut found = Found { time, has_invalid_time, service, ..message.with_text(text) };
     for fields in [&mut found.fields, &mut found.in_text] {
         let has_level = fields.iter().any(|(name, _)| name.as_bytes() == b"level");
         for (name, _) in fields {
@@ -45,19 +47,38 @@ fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalRea
 }
 
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let mut take =
-        |message: Result<Document, _>| gather.take(message.and_then(|message| found(message, gather))).map(drop);
-    if memchr::memchr(0, body).is_none() {
-        return each_document(body, take);
+    if !gather.preset.lenient && memchr::memchr(0, body).is_none() {
+        return each_document(body, |message| {
+            gather.take(message.and_then(|message| found(message, gather))).map(drop)
+        });
     }
     let mut start = 0;
     for end in memchr::memchr_iter(0, body).chain([body.len()]) {
         let message = body.slice(std::mem::replace(&mut start, end + 1)..end);
         if !message.trim_ascii().is_empty() {
-            take(Document::read(&message))?;
+            take(&message, gather)?;
         }
     }
     Ok(())
+}
+
+/// Takes what stands between two zero bytes.
+fn take(message: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let found = match Document::read(message) {
+        Ok(document) => found(document, gather),
+        // Some senders end their messages with a line break.
+        Err(_) if gather.preset.lenient && memchr::memchr(b'\n', message).is_some() => {
+            let mut lines = message.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+            return lines.try_for_each(|line| take(&message.slice_ref(line), gather));
+        }
+        Err(why) if gather.preset.lenient => {
+            let mut found = Found::unreadable(judge::text(message, 0..message.len()), why);
+            found.label("host", gather.preset.get("host"));
+            Ok(found)
+        }
+        Err(why) => Err(why),
+    };
+    gather.take(found).map(drop)
 }
 
 type MessageId = (IpAddr, [u8; 8]);

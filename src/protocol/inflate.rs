@@ -4,10 +4,10 @@
 //! caller has left. How far a body inflates is no measure: one stack trace, many times, is honest. It does not know what the
 //! bytes mean.
 
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 
 use bytes::Bytes;
-use flate2::bufread::MultiGzDecoder;
+use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use flate2::{Decompress, FlushDecompress, Status};
 
 use super::{BodyKind, ProtocolError};
@@ -96,9 +96,25 @@ fn zstd(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
     {
         return Err(TOO_LARGE);
     }
-    let mut decoder = zstd::stream::read::Decoder::with_buffer(body).map_err(|error| damaged("zstd", error))?;
+    read_bounded(zstd_decoder(body)?, "zstd", room)
+}
+
+fn zstd_decoder<R: BufRead>(from: R) -> Result<zstd::stream::read::Decoder<'static, R>, ProtocolError> {
+    let mut decoder = zstd::stream::read::Decoder::with_buffer(from).map_err(|error| damaged("zstd", error))?;
     decoder.window_log_max(REQUEST_ZSTD_WINDOW_LOG_MAX).map_err(|error| damaged("zstd", error))?;
-    read_bounded(decoder, "zstd", room)
+    Ok(decoder)
+}
+
+/// Undoes an encoding while the bytes are read. The caller bounds how many it reads.
+pub(super) fn stream(encoding: Encoding, from: Box<dyn Read + Send>) -> Result<Box<dyn Read + Send>, ProtocolError> {
+    let mut from = BufReader::with_capacity(INFLATE_PIECE_BYTES, from);
+    Ok(match encoding {
+        Encoding::Identity => Box::new(from),
+        Encoding::Gzip => Box::new(MultiGzDecoder::new(from)),
+        Encoding::Deflate if from.fill_buf().is_ok_and(is_zlib) => Box::new(ZlibDecoder::new(from)),
+        Encoding::Deflate => Box::new(DeflateDecoder::new(from)),
+        Encoding::Zstd => Box::new(zstd_decoder(from)?),
+    })
 }
 
 fn read_bounded(mut reader: impl Read, encoding: &'static str, room: Room<'_>) -> Result<Bytes, ProtocolError> {

@@ -48,13 +48,16 @@ pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<Field>, Protocol
 }
 
 fn found(mut entry: Document) -> Found {
-    let micros = entry.take_text("__REALTIME_TIMESTAMP").and_then(|micros| micros.as_str().parse::<i64>().ok());
+    let written = entry.take_text("__REALTIME_TIMESTAMP");
+    let time = written.as_ref().and_then(|micros| micros.as_str().parse::<i64>().ok()?.checked_mul(1_000));
     entry.0.retain(|(name, _)| !name.as_bytes().starts_with(b"__"));
     let host = entry.take_text("_HOSTNAME");
     let named = SERVICE.iter().find_map(|wanted| entry.0.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes()));
     let service = named.map(|(_, value)| value.text.clone());
-    let mut found =
-        Found { time: micros.map(|micros| micros.saturating_mul(1_000)), service, ..entry.with_text("MESSAGE") };
+    let mut found = Found { time, service, ..entry.with_text("MESSAGE") };
+    if let (None, Some(written)) = (time, written) {
+        found.invalid_time(written);
+    }
     found.label("host", host);
     found
 }
@@ -64,7 +67,7 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
     while at <= body.len() {
         if body.get(at).is_none_or(|byte| *byte == b'\n') {
             if !entry.0.is_empty() {
-                gather.take(std::mem::take(&mut entry).bounded().map(found))?;
+                gather.take(Ok(found(std::mem::take(&mut entry)))).map(drop)?;
             }
             at += 1;
             continue;

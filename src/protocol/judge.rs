@@ -7,13 +7,15 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Acceptance, BodyPosition, Intake, ProtocolError, Refusal, RefusalReason, level};
+use super::repair::{ORIGINAL_TIMESTAMP, Repair};
+use super::{Acceptance, BodyPosition, DECODING_VERSION, Intake, ProtocolError, Refusal, RefusalReason, level};
 use crate::label::{Labels, is_label_name};
 use crate::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
     REQUEST_FIELDS_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX, TIMESTAMP_AHEAD_MAX,
 };
 use crate::record::{Record, StreamRecords, Text};
+use crate::time::to_rfc3339;
 
 /// The label that names a record's service.
 pub(super) const SERVICE_NAME: &str = "service_name";
@@ -33,6 +35,10 @@ pub const SERVICE_LABELS: [&str; 12] = [
     "workload",
     "job",
 ];
+
+/// Tell the entries of `Intake::decisions` apart from the number of a record whose timestamp was refused.
+const REPLACED: u64 = 1 << 62;
+const VERSION: u64 = 1 << 63;
 
 const UNKNOWN_SERVICE: &str = "unknown_service";
 
@@ -100,6 +106,8 @@ impl Metadata {
 #[derive(Debug)]
 pub(super) struct Judge<'a> {
     acceptance: &'a Acceptance,
+    /// Whether [`Judge::record`] replaces an unusable timestamp instead of refusing the record.
+    lenient: bool,
     newest: i64,
     records: usize,
     fields: usize,
@@ -108,10 +116,11 @@ pub(super) struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    pub(super) fn new(acceptance: &'a Acceptance) -> Self {
+    pub(super) fn new(acceptance: &'a Acceptance, lenient: bool) -> Self {
         let ahead = i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX);
         Self {
             acceptance,
+            lenient,
             newest: acceptance.latest.saturating_add(ahead),
             records: 0,
             fields: 0,
@@ -139,10 +148,15 @@ impl<'a> Judge<'a> {
     pub(super) fn record(
         &mut self,
         at: BodyPosition,
-        stamp: Stamp,
+        mut stamp: Stamp,
         line: Text,
-        metadata: Metadata,
+        mut metadata: Metadata,
     ) -> Result<Option<Record>, ProtocolError> {
+        if self.lenient
+            && let Some((name, original)) = self.retime(&mut stamp)
+        {
+            metadata.push(name, original);
+        }
         Ok(self.judged(at, stamp, line, metadata)?.ok())
     }
 
@@ -205,7 +219,13 @@ impl<'a> Judge<'a> {
                 Some(unit) => return Err(RefusalReason::TimestampUnit(unit)),
                 None => timestamp,
             },
-            Stamp::Intake { .. } => return Ok(self.acceptance.now),
+            Stamp::Intake { is_strange } => {
+                // A time without a zone is unreadable only while it lies ahead, so the clock decides this too.
+                if is_strange {
+                    self.decided(REPLACED | self.records as u64);
+                }
+                return Ok(self.acceptance.now);
+            }
             Stamp::Bad(reason) => return Err(reason),
         };
         let reason = if timestamp > self.newest {
@@ -215,22 +235,41 @@ impl<'a> Judge<'a> {
         } else {
             return Ok(timestamp);
         };
-        self.refuse_time();
+        self.decided(self.records as u64);
         Err(reason)
     }
 
-    /// Whether a time is too new. It then counts as refused, although its record may be kept.
-    pub(super) fn is_ahead(&mut self, timestamp: i64) -> bool {
-        let is_ahead = timestamp > self.newest;
-        if is_ahead {
-            self.refuse_time();
-        }
-        is_ahead
+    /// Whether a time is too far ahead of the nodes' clocks.
+    pub(super) fn is_ahead(&self, timestamp: i64) -> bool {
+        timestamp > self.newest
     }
 
-    fn refuse_time(&mut self) {
-        let ordinal = (self.records as u64).to_le_bytes();
-        self.intake.time_refusals = xxh3_64_with_seed(&ordinal, self.intake.time_refusals).max(1);
+    /// Replaces the next record's timestamp by the time of arrival if it is unusable. Returns the field that keeps the original.
+    pub(super) fn retime(&mut self, stamp: &mut Stamp) -> Option<(Text, Text)> {
+        let (original, repair) = match *stamp {
+            Stamp::Nanos(time) if unit(time, self.acceptance.now).is_some() => (time, Repair::InvalidTimestamp),
+            Stamp::At(time) | Stamp::Nanos(time) if self.is_ahead(time) => (time, Repair::TimestampTooNew),
+            Stamp::At(_) | Stamp::Nanos(_) | Stamp::Intake { .. } | Stamp::Bad(_) => return None,
+        };
+        // The record still counts as sent with a time, so an equal body is still a retry.
+        *stamp = Stamp::At(self.acceptance.now);
+        self.decided(REPLACED | (self.records as u64 + 1));
+        self.repaired(repair);
+        Some((ORIGINAL_TIMESTAMP, to_rfc3339(original).into()))
+    }
+
+    /// Counts a repair.
+    pub(super) fn repaired(&mut self, repair: Repair) {
+        *self.intake.refusals.repairs.entry(repair).or_default() += 1;
+    }
+
+    /// Notes that an earlier release may decode this body to other records.
+    pub(super) fn depends_on_version(&mut self) {
+        self.decided(VERSION | DECODING_VERSION);
+    }
+
+    fn decided(&mut self, what: u64) {
+        self.intake.decisions = xxh3_64_with_seed(&what.to_le_bytes(), self.intake.decisions).max(1);
     }
 
     /// Takes records that were judged into their stream, or refuses all of them with it. A stream that says the same

@@ -26,18 +26,18 @@ use crate::reader::mended;
 use crate::record::{Record, Text};
 use crate::time::parse_rfc3339;
 
-pub(super) fn decode(body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
-    match read(body, acceptance) {
+pub(super) fn decode(body: &Bytes, acceptance: &Acceptance, lenient: bool) -> Result<Intake, ProtocolError> {
+    match read(body, Judge::new(acceptance, lenient)) {
         Err(error @ ProtocolError::Json { .. }) => match mended(body) {
-            Some(mended) => read(&mended, acceptance),
+            Some(mended) => read(&mended, Judge::new(acceptance, lenient)),
             None => Err(error),
         },
         read => read,
     }
 }
 
-fn read(body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
-    let mut reading = Reading { judge: Judge::new(acceptance), body, stopped: None };
+fn read(body: &Bytes, judge: Judge<'_>) -> Result<Intake, ProtocolError> {
+    let mut reading = Reading { judge, body, stopped: None };
     let mut deserializer = serde_json::Deserializer::from_slice(body);
     let read = Push(&mut reading).deserialize(&mut deserializer).and_then(|()| deserializer.end());
     match (reading.stopped, read) {

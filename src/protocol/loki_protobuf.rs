@@ -18,14 +18,13 @@ use bytes::Bytes;
 use super::judge::{self, Judge, Metadata, Stamp};
 use super::label_text::parse_labels;
 use super::wire::{Fields, bytes, number};
-use super::{Acceptance, BodyPosition, Intake, ProtocolError, RefusalReason};
+use super::{BodyPosition, Intake, ProtocolError, RefusalReason};
 use crate::label::Labels;
 use crate::limits::REQUEST_RECORDS_MAX;
 use crate::record::{Record, Text};
 use crate::time::to_nanos;
 
-pub(super) fn decode(body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
-    let mut judge = Judge::new(acceptance);
+pub(super) fn decode(body: &Bytes, mut judge: Judge<'_>) -> Result<Intake, ProtocolError> {
     let message = 0..body.len();
     for field in Fields::new(body, message.clone()) {
         if let (1, value) = field? {

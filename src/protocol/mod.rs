@@ -1,9 +1,11 @@
 //! From bytes that clients send to records: `inflate` undoes encodings, `decode` reads a body, each record judged by
 //! itself against the bounds of `limits`.
 //!
-//! A body that cannot be read is a [`ProtocolError`]; a record in it that breaks a bound is a [`Refusal`], and the rest
-//! of the body stands. This room does not know where records go, nor what an answer looks like on the wire.
+//! A body that cannot be read is a [`ProtocolError`]. On Loki's push and the native route, a record that breaks a bound is a
+//! [`Refusal`], and the rest of the body stands. Senders of other protocols cannot act on that, so their records get a [`Repair`].
+//! This room does not know where records go, nor what an answer looks like on the wire.
 
+mod chunk;
 mod datadog;
 mod document;
 mod elasticsearch;
@@ -23,6 +25,7 @@ mod msgpack;
 mod otlp;
 mod preset;
 mod records;
+mod repair;
 mod splunk;
 mod streams;
 pub mod syslog;
@@ -33,14 +36,17 @@ use std::fmt;
 
 use bytes::Bytes;
 
+pub use self::chunk::{Chunk, Outline};
 pub use self::elasticsearch::{Action, Fate, Item};
 pub use self::framing::{Framer, Framing};
 use self::gather::Gather;
 pub use self::gelf::GelfDatagrams;
 pub use self::inflate::{Encoding, Room, inflate};
+use self::judge::Judge;
 pub use self::judge::SERVICE_LABELS;
 pub use self::label_text::{LabelTextError, parse_labels};
 pub use self::preset::{Preset, Zone};
+pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
 use crate::class::Class;
 use crate::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
@@ -51,6 +57,13 @@ use crate::record::StreamRecords;
 
 /// The answer header that names the shards a push touched, separated by commas.
 pub const SHARDS_HEADER: &str = "x-millpond-shards";
+
+/// The request header that asks Loki's push to treat a sender like those of other protocols: see [`Preset::lenient`].
+pub const LENIENT_HEADER: &str = "x-millpond-lenient";
+
+/// Raise this whenever a body decodes to other records than before. A shard knows a part by key and number only, so a retry across an
+/// upgrade would be skipped although its parts differ. With the version in the key it is stored again.
+const DECODING_VERSION: u64 = 1;
 
 /// What a body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,9 +187,9 @@ pub struct Intake {
     pub bytes_accepted: usize,
     /// Whether every accepted record was sent with its timestamp; only then may a body's hash stand for a retry.
     pub every_record_timed: bool,
-    /// Which records had their timestamps refused, folded to a number; 0 for none. The clock decides these, so a
-    /// retry may be judged otherwise, and then it is another request.
-    pub time_refusals: u64,
+    /// A digest of what else decided these records, beside the body: the decoding version, and which timestamps were refused or
+    /// replaced. A retry with another digest is another request. It is 0 if the first release decodes the body to the same records.
+    pub decisions: u64,
     /// Records that have keys of their own. They count as accepted and are not in `streams`.
     pub keyed: Vec<Keyed>,
     /// Every record of a request that is answered item by item.
@@ -203,6 +216,8 @@ pub struct Refusals {
     pub counts: BTreeMap<RefusalReason, usize>,
     /// Records that were accepted, but not their times, which nobody understands: they are fields, and the records have the time of intake.
     pub strange_times: usize,
+    /// Records that were changed so that they could be accepted, by reason.
+    pub repairs: BTreeMap<Repair, usize>,
 }
 
 impl Refusals {
@@ -493,17 +508,11 @@ impl ProtocolError {
 }
 
 /// Reads a body that [`inflate`] returned. Lines are slices of it where they need no unescaping.
-pub fn decode(
-    kind: BodyKind,
-    body: &Bytes,
-    acceptance: &Acceptance,
-    preset: &Preset,
-    room: Room<'_>,
-) -> Result<Intake, ProtocolError> {
+pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Result<Intake, ProtocolError> {
     let (mut gather, mut items) = (Gather::new(acceptance, preset), Vec::new());
     match kind {
-        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, acceptance),
-        BodyKind::LokiJson => return loki_json::decode(body, acceptance),
+        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, Judge::new(acceptance, preset.lenient)),
+        BodyKind::LokiJson => return loki_json::decode(body, acceptance, preset.lenient),
         BodyKind::Json => return records::decode(Manner::Json, body, acceptance),
         BodyKind::Records => return records::decode(Manner::First, body, acceptance),
         BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut gather)?,
@@ -516,7 +525,7 @@ pub fn decode(
         BodyKind::Gelf => gelf::decode(body, &mut gather)?,
         BodyKind::Journal => journal::decode(body, &mut gather)?,
         BodyKind::Syslog => syslog::decode(body, &mut gather)?,
-        BodyKind::Forward => forward::decode(body, &mut gather, room)?,
+        BodyKind::Forward => forward::decode(body, &mut gather)?,
     }
     Ok(Intake { items, ..gather.finish() })
 }

@@ -25,8 +25,28 @@ pub(super) enum Token {
     Map(u64),
 }
 
+impl Token {
+    /// How many values follow as its content.
+    pub(super) fn inner(&self) -> u64 {
+        match self {
+            Self::List(items) => *items,
+            Self::Map(pairs) => 2 * pairs,
+            Self::Nil | Self::Truth(_) | Self::Whole(_) | Self::Real(_) | Self::Bytes(_) | Self::Extension(_) => 0,
+        }
+    }
+}
+
+/// The most bytes that [`head`] needs: a marker and a 64-bit number.
+pub(super) const HEAD_BYTES_MAX: usize = 9;
+
 /// The token at a place, and where the next one begins; `None` where the bytes end within it.
 fn token(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
+    head(bytes, at).filter(|(_, next)| *next <= bytes.len())
+}
+
+/// The same, but the data of a string or an extension may reach beyond the bytes.
+#[inline]
+pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     let first = at + 1;
     let number =
         |width: usize| Some(bytes.get(first..first + width)?.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)));
@@ -38,7 +58,7 @@ fn token(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     // Data whose length is so many bytes more than a number of this width says.
     let data = |width: usize, more: u8, make: fn(Range<usize>) -> Token| {
         let end = (first + width + usize::from(more)).checked_add(usize::try_from(number(width)?).ok()?)?;
-        (end <= bytes.len()).then(|| (make(first + width..end), end))
+        Some((make(first + width..end), end))
     };
     match Marker::from_u8(*bytes.get(at)?) {
         Marker::Null | Marker::Reserved => Some((Token::Nil, first)),
@@ -84,14 +104,7 @@ fn token(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
 pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     while *open > 0 {
         let (token, next) = token(bytes, *at)?;
-        let inner = if let Token::List(items) = token {
-            items
-        } else if let Token::Map(pairs) = token {
-            2 * pairs
-        } else {
-            0
-        };
-        (*at, *open) = (next, (*open - 1).saturating_add(inner));
+        (*at, *open) = (next, (*open - 1).saturating_add(token.inner()));
     }
     Some(())
 }

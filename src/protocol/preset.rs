@@ -16,7 +16,7 @@ impl PartialEq for Zone {
 
 impl Eq for Zone {}
 
-/// Loki's push and the native form have none.
+/// The settings of a request. Loki's push reads only `lenient`, and the native form none of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preset {
     /// What a record has unless it says otherwise, by the names of its protocol: `index`, `host`, `sourcetype`.
@@ -25,6 +25,9 @@ pub struct Preset {
     pub labels: Vec<String>,
     /// The zone of times that name none; without one, UTC.
     pub zone: Option<Zone>,
+    /// Whether to store what the protocol would otherwise reject, because the sender cannot act on a rejection. On Loki's push that is
+    /// an unusable timestamp. On GELF it is a message that is not valid GELF.
+    pub lenient: bool,
 }
 
 impl Preset {

@@ -16,13 +16,13 @@ use bytes::Bytes;
 use super::judge::{Judge, Metadata, SERVICE_LABELS, Stamp};
 use super::streams::Streams;
 use super::{Acceptance, BodyPosition, Intake, ProtocolError, Refusal, RefusalReason};
-use crate::limits::LABEL_VALUE_BYTES_MAX;
+use crate::limits::{LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
 use crate::reader::{Entry, Manner, Reader, Refused, Why};
 use crate::record::Text;
 use crate::time::Moment;
 
 pub(super) fn decode(manner: Manner, body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
-    let mut judge = Judge::new(acceptance);
+    let mut judge = Judge::new(acceptance, false);
     let mut streams = Streams::default();
     let mut reader = Reader::new(manner, Moment::utc(acceptance.now));
     reader.feed(body.clone());
@@ -34,6 +34,9 @@ pub(super) fn decode(manner: Manner, body: &Bytes, acceptance: &Acceptance) -> R
                 judge.unreadable(Refusal { at: BodyPosition::Line(line), column, reason: why.into() })?;
             }
         }
+    }
+    if reader.has_recovered() {
+        judge.depends_on_version();
     }
     Ok(streams.close(judge))
 }
@@ -50,6 +53,9 @@ impl From<Why> for RefusalReason {
 fn take(judge: &mut Judge<'_>, streams: &mut Streams, entry: Entry) -> Result<(), ProtocolError> {
     let Entry { line, time, has_strange_time, text, labels, fields } = entry;
     let at = BodyPosition::Line(line);
+    if text.len() > LINE_BYTES_MAX {
+        return judge.unreadable(Refusal { at, column: None, reason: RefusalReason::LineTooLong });
+    }
     let stream = match streams.find(judge, &labels, service(&fields).as_ref())? {
         Ok(stream) => stream,
         Err(reason) => return judge.unreadable(Refusal { at, column: None, reason }),

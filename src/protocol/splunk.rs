@@ -35,10 +35,11 @@ fn enveloped(mut found: Found, mut envelope: Document, preset: &Preset) -> Found
 fn event(mut envelope: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
     let event = envelope.take("event").ok_or(RefusalReason::Missing("event"))?;
     let time = envelope.take_time("time", &gather.moment);
-    let found = match event.members() {
+    let mut found = match event.members() {
         Some(document) => document.found(time, &gather.moment),
         None => Found { time, text: event.text, ..Found::default() },
     };
+    found.has_invalid_time |= envelope.has("time");
     Ok(enveloped(found, envelope, gather.preset))
 }
 
@@ -52,11 +53,12 @@ pub(super) fn raw(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolE
     reader.feed(body.clone());
     reader.end();
     while let Some(read) = reader.next_entry() {
-        let found = read.map(|Entry { time, text, labels, mut fields, .. }| {
+        let found = read.map(|Entry { time, has_strange_time, text, labels, mut fields, .. }| {
             fields.extend(labels);
-            enveloped(Found { time, text, fields, ..Found::default() }, Document::default(), gather.preset)
+            let found = Found { time, has_invalid_time: has_strange_time, text, fields, ..Found::default() };
+            enveloped(found, Document::default(), gather.preset)
         });
-        gather.take(found.map_err(|refused| refused.why.into()))?;
+        gather.take(found.map_err(|refused| refused.why.into())).map(drop)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The host becomes a label, the application the service. A sender hears of no refusal. So what is not understood stays in the text, and
-//! a text that is too long is cut; the field `syslog_error` says so.
+//! the field `syslog_error` says so. Without a length, a message goes on until a zero byte or a line that starts another message.
 
 use std::ops::Range;
 
@@ -16,11 +16,11 @@ use bytes::Bytes;
 use super::gather::{Found, Gather, Pairs};
 use super::level::Level;
 use super::{Framer, Framing, ProtocolError};
-use crate::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX};
+use crate::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REQUEST_BYTES_MAX};
 use crate::reader::json::within;
 use crate::reader::{SEVERITIES, line_text};
 use crate::record::Text;
-use crate::time::Moment;
+use crate::time::{MONTHS, Moment};
 
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
@@ -32,13 +32,31 @@ const WORD_BYTES_MAX: usize = 255;
 const OLD_TIME_BYTES: usize = 15;
 const DAY: i64 = 86_400 * 1_000_000_000;
 
-/// Where the message is, if these bytes begin with its length. Other lines may begin with a number too, but no `<` follows it there.
+/// What follows the priority, such as `<14>`, that these bytes begin with.
+pub(super) fn after_priority(bytes: &[u8]) -> Option<&[u8]> {
+    let rest = bytes.strip_prefix(b"<")?;
+    let digits = rest.iter().take(3).take_while(|byte| byte.is_ascii_digit()).count();
+    rest[digits..].strip_prefix(b">").filter(|_| digits > 0)
+}
+
+/// Where the message is, if these bytes begin with its length. Other lines may begin with a number too, but no priority follows it.
 pub(super) fn counted(bytes: &[u8]) -> Option<Range<usize>> {
     let digits = bytes.iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
-    let length = bytes[digits..]
-        .starts_with(b" <")
-        .then(|| std::str::from_utf8(&bytes[..digits]).ok()?.parse::<usize>().ok())??;
-    Some(digits + 1..digits + 1 + length)
+    after_priority(bytes[digits..].strip_prefix(b" ")?)?;
+    let length = std::str::from_utf8(&bytes[..digits]).ok()?.parse::<usize>().ok()?;
+    Some(digits + 1..digits + 1 + length).filter(|message| message.end <= REQUEST_BYTES_MAX)
+}
+
+/// Whether a line starts a message, and does not continue the one before it. A number taken for a length would swallow the messages
+/// that follow, so here it counts only if a whole header follows.
+pub(super) fn starts_message(line: &[u8]) -> bool {
+    let is_header = |header: &[u8]| match header {
+        [b'1', b' ', b'-' | b'1' | b'2', ..] | [b'2', _, _, _, b'-', ..] => true,
+        [a, b, c, b' ', ..] => MONTHS.iter().any(|month| month.eq_ignore_ascii_case(&[*a, *b, *c])),
+        _ => false,
+    };
+    after_priority(line).is_some()
+        || counted(line).and_then(|message| after_priority(&line[message.start..])).is_some_and(is_header)
 }
 
 /// A datagram as it would stand in a stream. One without a priority gets that of RFC 3164 for such a message.
@@ -46,7 +64,7 @@ pub fn framed(datagram: &[u8]) -> Vec<u8> {
     let message = counted(datagram)
         .filter(|message| message.end == datagram.len())
         .map_or(datagram, |message| &datagram[message]);
-    let priority = if message.starts_with(b"<") { "" } else { "<13>" };
+    let priority = if after_priority(message).is_some() { "" } else { "<13>" };
     [format!("{} {priority}", priority.len() + message.len()).as_bytes(), message].concat()
 }
 
@@ -111,8 +129,8 @@ impl<'m> Message<'m, '_> {
 
     /// A time that is not understood, or of a clock that is ahead, stays as a field.
     fn time(&mut self, time: Option<i64>, written: &str) {
-        self.found.time = time.filter(|time| !self.gather.is_ahead(*time));
-        if self.found.time.is_none() {
+        self.found.time = time;
+        if time.is_none_or(|time| self.gather.is_ahead(time)) {
             self.field("timestamp", Some(written));
         }
     }
@@ -247,7 +265,7 @@ fn found(whole: &Text, gather: &mut Gather<'_>) -> Found {
     }
     let host = message.part(message.host).or_else(|| message.gather.preset.get("host"));
     message.found.label("host", host);
-    Found { text: within(whole.buffer(), &text[..text.floor_char_boundary(LINE_BYTES_MAX)]), ..message.found }
+    Found { text: within(whole.buffer(), text), ..message.found }
 }
 
 /// The last message may lack its end.
@@ -257,14 +275,21 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
         let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), counted(rest));
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
         let message = message.strip_suffix(b"\0").unwrap_or(message);
-        let text = line_text(&body.slice_ref(message.strip_suffix(b"\n").unwrap_or(message)));
+        let mut message = message.strip_suffix(b"\n").unwrap_or(message);
+        // Blank lines between two messages belong to neither.
+        while count.is_none()
+            && let Some(shorter) = message.strip_suffix(b"\n").or_else(|| message.strip_suffix(b"\r"))
+        {
+            message = shorter;
+        }
+        let text = line_text(&body.slice_ref(message));
         if !text.is_empty() {
             let mut found = found(&text, gather);
             found.field(
                 "syslog_error",
                 count.filter(|message| message.end > frame).map(|_| Text::from_static("it broke off")),
             );
-            gather.take(Ok(found))?;
+            gather.take(Ok(found)).map(drop)?;
         }
         rest = &rest[frame..];
     }

@@ -60,7 +60,7 @@ const ACCEPTANCE: Acceptance = Acceptance { now: NOW, latest: NOW, oldest: None 
 const KINDS: [BodyKind; 3] = [BodyKind::LokiProtobuf, BodyKind::LokiJson, BodyKind::Json];
 
 fn decode(kind: BodyKind, body: impl Into<Vec<u8>>) -> Result<Intake, ProtocolError> {
-    super::decode(kind, &Bytes::from(body.into()), &ACCEPTANCE, &Default::default(), &mut |_| true)
+    super::decode(kind, &Bytes::from(body.into()), &ACCEPTANCE, &Default::default())
 }
 
 /// One entry at the time of intake.
@@ -203,7 +203,7 @@ proptest! {
 fn lines_are_slices_of_the_body() {
     let inside = |kind, body: Vec<u8>| {
         let body = Bytes::from(body);
-        let intake = super::decode(kind, &body, &ACCEPTANCE, &Default::default(), &mut |_| true).unwrap();
+        let intake = super::decode(kind, &body, &ACCEPTANCE, &Default::default()).unwrap();
         let line = records(&intake)[0].line.clone();
         assert_eq!(line.as_str(), "no escapes here");
         assert!(body.as_ptr_range().contains(&line.as_bytes().as_ptr()), "{kind:?}");
@@ -227,7 +227,7 @@ fn each_record_is_judged_by_itself() {
     assert_eq!(intake.refusals.total(), 2);
     assert_eq!(intake.refusals.named[0].at, BodyPosition::Entry { stream: 1, entry: 2 });
     assert_eq!(reasons(&intake), [RefusalReason::TimestampTooNew, RefusalReason::LineTooLong]);
-    assert_ne!(intake.time_refusals, 0);
+    assert_ne!(intake.decisions, 0);
 }
 
 #[test]
@@ -237,10 +237,7 @@ fn timestamps_are_bounded_on_both_sides() {
         at.timestamp = Some(stamp(timestamp));
         let body = push::Request { streams: vec![stream("{app=\"x\"}", vec![at.clone()])] }.encode_to_vec();
         let acceptance = Acceptance { now: NOW, latest: NOW, oldest };
-        reasons(
-            &super::decode(BodyKind::LokiProtobuf, &body.into(), &acceptance, &Default::default(), &mut |_| true)
-                .unwrap(),
-        )
+        reasons(&super::decode(BodyKind::LokiProtobuf, &body.into(), &acceptance, &Default::default()).unwrap())
     };
     assert_eq!(judge_at(NOW + 600_000_000_000, None), []);
     assert_eq!(judge_at(NOW + 600_000_000_001, None), [RefusalReason::TimestampTooNew]);

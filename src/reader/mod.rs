@@ -10,13 +10,15 @@
 //! ```
 //!
 //! The text of a record stays as it is, but for what a runtime put around it. What is not its time, its text or a label is a field, and
-//! none is dropped. A time that is not understood is a field as well. What cannot be read is said, with its line.
+//! none is dropped. A time that is not understood is a field as well. What cannot be read is said, with its line. An object
+//! that breaks off is read line by line, so it costs no record after it.
 //!
 //! It is fed piece by piece, and holds no more than the record that it is in. It does not know where records come from or go.
 
 mod encoding;
 pub(crate) mod json;
 mod line;
+mod nesting;
 mod object;
 mod parts;
 mod split;
@@ -31,7 +33,7 @@ use bytes::Bytes;
 pub(crate) use self::encoding::text as line_text;
 pub use self::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
 pub(crate) use self::line::SEVERITIES;
-pub(crate) use self::object::{mended, text_and_time};
+pub(crate) use self::object::{is_time_name, mended, text_and_time};
 use self::parts::{Part, Parts};
 use self::split::{Form, Piece, Splitter};
 use crate::limits::LINE_BYTES_MAX;
@@ -61,7 +63,7 @@ pub struct Entry {
     pub time: Option<i64>,
     /// Whether a time came with it that is not understood; it is among the fields.
     pub has_strange_time: bool,
-    /// The text.
+    /// The text. It may be longer than a line may be: the caller cuts or refuses it.
     pub text: Text,
     /// What stood in `labels`.
     pub labels: Vec<(Text, Text)>,
@@ -147,6 +149,11 @@ impl Reader {
         self.splitter.has_begun() || !self.parts.is_empty()
     }
 
+    /// Whether an object broke off, and was read as lines.
+    pub fn has_recovered(&self) -> bool {
+        self.splitter.has_recovered()
+    }
+
     /// The next record, or what is none; `None` until more is fed.
     pub fn next_entry(&mut self) -> Option<Result<Entry, Refused>> {
         loop {
@@ -165,10 +172,16 @@ impl Reader {
     }
 
     fn read(&mut self, piece: Piece) {
-        let Piece { line, bytes, form } = piece;
-        let Some(bytes) = bytes else {
-            return self.found.push_back(Err(Refused { line, column: None, why: Why::TooLong }));
-        };
+        let Piece { line, bytes, is_cut, form } = piece;
+        if is_cut {
+            // Its length is what tells the caller that it is incomplete. Leading zero bytes can make it short.
+            let text = encoding::text(&bytes);
+            if text.len() <= LINE_BYTES_MAX {
+                return self.found.push_back(Err(Refused { line, column: None, why: Why::TooLong }));
+            }
+            let time = line::read(text.clone(), &self.moment).entry.time.or(self.last);
+            return self.take(Entry { line, time, text, ..Entry::default() }, None);
+        }
         let is_object = form == Form::Objects || bytes.trim_ascii_start().starts_with(b"{");
         if self.manner == Manner::First {
             self.manner = if is_object { Manner::Json } else { Manner::Text };
@@ -181,7 +194,7 @@ impl Reader {
                 let part = object.part;
                 self.take(Entry { line, ..object.entry }, part);
             }
-            Err(_) if self.manner == Manner::Any && form == Form::Lines => {
+            Err(_) if self.manner == Manner::Any => {
                 self.read_text(line, encoding::text(&bytes));
             }
             Err(column) => {
@@ -208,8 +221,6 @@ impl Reader {
                 None => return,
             },
         };
-        let is_too_long = entry.text.len() > LINE_BYTES_MAX;
-        let refused = Refused { line: entry.line, column: None, why: Why::TooLong };
-        self.found.push_back(if is_too_long { Err(refused) } else { Ok(entry) });
+        self.found.push_back(Ok(entry));
     }
 }

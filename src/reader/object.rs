@@ -10,12 +10,12 @@ use super::json::{Any, AnyText, TextIn};
 use super::parts::Part;
 use super::{Entry, encoding};
 use crate::label::label_name;
-use crate::limits::{LABELS_MAX, METADATA_FIELDS_MAX};
+use crate::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE};
 use crate::record::Text;
 use crate::time::Moment;
 
-/// Fields that are kept of one object: those past the bound of a record, its time and its text tell that there are too many.
-const FIELDS_KEPT: usize = METADATA_FIELDS_MAX + 3;
+/// Fields that are kept of one object, and labels. A record with that many is refused, or marked as truncated.
+const FIELDS_KEPT: usize = DOCUMENT_MEMBERS_MAX + DOCUMENT_MEMBERS_SPARE;
 /// Container runtimes cut lines that are longer.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
 
@@ -66,6 +66,11 @@ fn role(name: &[u8]) -> Role {
         b"labels" => Role::Labels,
         _ => Role::Other,
     }
+}
+
+/// Whether a member of this name always means the time of its record.
+pub(crate) fn is_time_name(name: &Text) -> bool {
+    role(name.as_bytes()) == Role::Time(0)
 }
 
 /// Reads an object that takes all of these bytes. What is no Unicode in it is replaced.
@@ -281,8 +286,7 @@ fn labels_of(value: &Any) -> Option<Vec<(Text, Text)>> {
             let mut labels = Vec::with_capacity(4);
             let (name_in, any) = (TextIn { body: self.0, expected: "a name" }, AnyText { body: self.0, depth: 2 });
             while let Some(name) = fields.next_key_seed(name_in)? {
-                // One more than the bound is enough to refuse them all.
-                if let Some(value) = fields.next_value_seed(any)?.filter(|_| labels.len() <= LABELS_MAX) {
+                if let Some(value) = fields.next_value_seed(any)?.filter(|_| labels.len() < FIELDS_KEPT) {
                     let name = match label_name(name.as_str()) {
                         Cow::Owned(name) => name.into(),
                         Cow::Borrowed(_) => name,

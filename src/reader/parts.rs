@@ -34,7 +34,7 @@ impl Parts {
             self.0.insert(part.output, (entry, text));
             return None;
         };
-        // One that is too long is refused as a whole; what comes after that is not needed.
+        // A line that is too long is cut or refused later, so the rest of it is not needed.
         if text.len() <= LINE_BYTES_MAX {
             text.push_str(entry.text.as_str());
         }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::Manner;
 use super::encoding::Decoder;
-use crate::limits::READ_BYTES_MAX;
+use super::nesting::{Nesting, Step};
+use crate::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 
 /// What holds a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +50,9 @@ impl Form {
 pub(super) struct Piece {
     /// The line it begins in, from 1.
     pub(super) line: usize,
-    /// `None`: they are too many.
-    pub(super) bytes: Option<Bytes>,
+    pub(super) bytes: Bytes,
+    /// Whether it was longer than `READ_BYTES_MAX`, and only its start is here.
+    pub(super) is_cut: bool,
     pub(super) form: Form,
 }
 
@@ -68,10 +70,12 @@ pub(super) struct Splitter {
     /// The line that is read, and that in which `begun` begins.
     line: usize,
     begins: usize,
-    /// Within an object: how deep, whether in a string, and whether the next byte stands for itself there.
-    depth: usize,
-    in_string: bool,
-    is_escaped: bool,
+    nesting: Nesting,
+    /// The unread lines of an object that broke off, and the number of the first.
+    broken: (Bytes, usize),
+    has_recovered: bool,
+    /// Whether the text is one JSON array.
+    is_list: bool,
     is_end: bool,
 }
 
@@ -87,9 +91,10 @@ impl Splitter {
             is_too_long: false,
             line: 1,
             begins: 1,
-            depth: 0,
-            in_string: false,
-            is_escaped: false,
+            nesting: Nesting::default(),
+            broken: (Bytes::new(), 0),
+            has_recovered: false,
+            is_list: false,
             is_end: false,
         }
     }
@@ -114,7 +119,11 @@ impl Splitter {
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        !self.begun.is_empty() || self.at < self.fed.len()
+        !self.begun.is_empty() || self.at < self.fed.len() || !self.broken.0.is_empty()
+    }
+
+    pub(super) fn has_recovered(&self) -> bool {
+        self.has_recovered
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -122,9 +131,16 @@ impl Splitter {
     }
 
     pub(super) fn next(&mut self) -> Option<Piece> {
+        if let Some(piece) = self.next_of_broken() {
+            return Some(piece);
+        }
         let form = match self.form {
             Some(form) => form,
-            None => *self.form.insert(Form::of(&self.fed[self.at..], self.manner, self.is_end)?),
+            None => {
+                let text = &self.fed[self.at..];
+                self.is_list = text.trim_ascii_start().starts_with(b"[");
+                *self.form.insert(Form::of(text, self.manner, self.is_end)?)
+            }
         };
         match form {
             Form::Lines => self.next_line(),
@@ -147,7 +163,7 @@ impl Splitter {
                 return None;
             }
             let piece = self.whole(bytes, Form::Lines);
-            if piece.bytes.as_ref().is_none_or(|bytes| !bytes.trim_ascii().is_empty()) {
+            if piece.is_cut || !piece.bytes.trim_ascii().is_empty() {
                 return Some(piece);
             }
         }
@@ -155,7 +171,7 @@ impl Splitter {
 
     /// The next object of a list or a sequence. What stands between two of them is a line.
     fn next_object(&mut self) -> Option<Piece> {
-        if self.depth == 0 {
+        if !self.nesting.is_open() {
             if !self.begun.is_empty() || self.is_too_long {
                 // A line between two objects, whose end had not come.
                 return self.next_line();
@@ -168,36 +184,59 @@ impl Splitter {
             }
         }
         let mut at = self.at;
-        while let Some(byte) = self.fed.get(at) {
-            at += 1;
-            if mem::take(&mut self.is_escaped) {
-                continue;
+        while let Some(&byte) = self.fed.get(at) {
+            match self.nesting.step(byte) {
+                Step::Inside => at += 1,
+                Step::End => {
+                    let bytes = self.take(at + 1 - self.at);
+                    return Some(self.whole(bytes, Form::Objects));
+                }
+                Step::Broken => return self.break_off(at),
             }
-            match byte {
-                b'\n' => self.line += 1,
-                b'"' => self.in_string = !self.in_string,
-                b'\\' => self.is_escaped = self.in_string,
-                b'{' | b'[' if !self.in_string => self.depth += 1,
-                b'}' | b']' if !self.in_string => self.depth -= 1,
-                _ => {}
-            }
-            if self.depth == 0 {
-                let bytes = self.take(at - self.at);
-                return Some(self.whole(bytes, Form::Objects));
+            self.line += usize::from(byte == b'\n');
+            // An object of many lines that has no end in sight must not take them all with it.
+            if byte == b'\n' && self.begun.len() + (at - self.at) > READ_BYTES_MAX - LINE_BYTES_MAX {
+                return self.break_off(at);
             }
         }
-        let bytes = self.take(self.fed.len() - self.at);
         if self.is_end {
-            (self.depth, self.in_string) = (0, false);
-            return Some(self.whole(bytes, Form::Objects));
+            return self.break_off(at);
         }
+        let bytes = self.take(at - self.at);
         self.keep(&bytes);
+        None
+    }
+
+    /// Ends an incomplete object before this byte. Its lines are read one by one, since some may be records of their own.
+    fn break_off(&mut self, at: usize) -> Option<Piece> {
+        (self.nesting, self.has_recovered) = (Nesting::default(), true);
+        let bytes = self.take(at - self.at);
+        let piece = self.whole(bytes, Form::Lines);
+        if piece.is_cut {
+            return Some(piece);
+        }
+        self.broken = (piece.bytes, piece.line);
+        self.next_of_broken()
+    }
+
+    fn next_of_broken(&mut self) -> Option<Piece> {
+        let (rest, number) = &mut self.broken;
+        while !rest.is_empty() {
+            let end = memchr::memchr(b'\n', rest);
+            let (bytes, line) = (rest.slice(..end.unwrap_or(rest.len())), *number);
+            (*rest, *number) = (end.map_or_else(Bytes::new, |end| rest.slice(end + 1..)), line + 1);
+            if !bytes.trim_ascii().is_empty() {
+                return Some(Piece { line, bytes, is_cut: false, form: Form::Lines });
+            }
+        }
         None
     }
 
     /// Skips all white space: a blank line here would be no line, and what follows it is an object again.
     fn skip_between(&mut self) {
-        let is_between = |byte: &&u8| byte.is_ascii_whitespace() || b",[]".contains(byte);
+        // After a broken object the lines may be plain text, which keeps its brackets.
+        let signs: &[u8] = if self.has_recovered && !self.is_list { b"," } else { b",[]" };
+        let is_between = |byte: &&u8| byte.is_ascii_whitespace() || signs.contains(byte);
         while let Some(byte) = self.fed.get(self.at).filter(is_between) {
             self.line += usize::from(*byte == b'\n');
             self.at += 1;
@@ -212,20 +251,18 @@ impl Splitter {
 
     /// Keeps the beginning of something whose end has not come.
     fn keep(&mut self, bytes: &[u8]) {
-        self.is_too_long |= self.begun.len() + bytes.len() > READ_BYTES_MAX;
-        if self.is_too_long {
-            self.begun = Vec::new();
-        } else {
-            self.begun.extend_from_slice(bytes);
-        }
+        let room = READ_BYTES_MAX - self.begun.len();
+        self.is_too_long |= bytes.len() > room;
+        self.begun.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
     /// All of something that ends with these bytes.
-    fn whole(&mut self, bytes: Bytes, form: Form) -> Piece {
-        let is_too_long = mem::take(&mut self.is_too_long) || self.begun.len() + bytes.len() > READ_BYTES_MAX;
-        let begun = mem::take(&mut self.begun);
-        let bytes = if begun.is_empty() { bytes } else { [begun.into(), bytes].concat().into() };
+    fn whole(&mut self, mut bytes: Bytes, form: Form) -> Piece {
+        if !self.begun.is_empty() || bytes.len() > READ_BYTES_MAX {
+            self.keep(&bytes);
+            bytes = mem::take(&mut self.begun).into();
+        }
         let line = mem::replace(&mut self.begins, self.line);
-        Piece { line, bytes: (!is_too_long).then_some(bytes), form }
+        Piece { line, bytes, is_cut: mem::take(&mut self.is_too_long), form }
     }
 }

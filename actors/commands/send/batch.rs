@@ -1,16 +1,18 @@
 //! Gathers lines into push bodies of about 1 MiB.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use millpond::limits::LABELS_MAX;
 use millpond::reader::{Entry, Reader, Refused};
 use millpond_actors::client::http::{self, StreamBody};
 use millpond_actors::client::input::Line;
 use tokio::sync::mpsc;
 
+use super::key::{Inputs, Keys};
 use super::place::Place;
 use crate::commands::{now, selector};
 
@@ -22,6 +24,7 @@ const REFUSED_NAMED_MAX: usize = 5;
 /// Lines on their way.
 pub(super) struct Batch {
     pub(super) body: Bytes,
+    pub(super) key: String,
     pub(super) records: usize,
     pub(super) line_bytes: usize,
     pub(super) read_bytes: u64,
@@ -40,7 +43,7 @@ pub(super) enum News {
     Batch(Batch),
     /// Trouble that passes, or a file that begins anew.
     Said(String),
-    /// Something was not sent, and never will be.
+    /// Something was not sent, or not whole, and never will be.
     Refused(String),
 }
 
@@ -49,6 +52,9 @@ pub(super) struct Batcher {
     name: String,
     labels: Vec<(String, String)>,
     defaults: Vec<(String, String)>,
+    /// How many further labels a record may bring.
+    room: usize,
+    pub(super) keys: Keys,
     streams: BTreeMap<String, StreamBody>,
     encoded: usize,
     last: i64,
@@ -63,7 +69,7 @@ impl Batcher {
     /// Encoded bytes at which a batch is closed.
     const BYTES: usize = 1 << 20;
 
-    pub(super) fn new(file: &Path, labels: &[(String, String)], news: mpsc::Sender<News>) -> Self {
+    pub(super) fn new(file: &Path, labels: &[(String, String)], inputs: Inputs, news: mpsc::Sender<News>) -> Self {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
         let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
@@ -71,7 +77,11 @@ impl Batcher {
         if !host.is_empty() {
             defaults.push(("host".to_owned(), host));
         }
+        let taken: BTreeSet<&str> =
+            labels.iter().map(|(name, _)| name.as_str()).chain(["service_name", "host"]).collect();
         Self {
+            room: LABELS_MAX.saturating_sub(taken.len()),
+            keys: Keys::new(file, inputs),
             name: file.display().to_string(),
             labels: labels.to_vec(),
             defaults,
@@ -106,14 +116,22 @@ impl Batcher {
                         return false;
                     }
                 }
-                self.push(&entry.into());
-                true
+                let number = entry.line;
+                let (line, is_cut) = Line::of(entry, self.room);
+                self.push(&line);
+                !is_cut
+                    || self.complain(format_args!(
+                        "line {number} is too long: it is stored cut, with the field `truncated`"
+                    ))
             }
-            Err(refused) => {
-                self.refused += 1;
-                self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {refused}", self.name)))
-            }
+            Err(refused) => self.complain(refused),
         }
+    }
+
+    /// Names the first records that are not stored whole. `false`: nobody sends any more.
+    fn complain(&mut self, why: impl std::fmt::Display) -> bool {
+        self.refused += 1;
+        self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {why}", self.name)))
     }
 
     /// Takes all that a reader has. `false`: nobody sends any more.
@@ -159,8 +177,10 @@ impl Batcher {
         if streams.is_empty() {
             return !self.news.is_closed();
         }
+        let body = http::encode(streams.values());
         let batch = Batch {
-            body: http::encode(streams.values()),
+            key: self.keys.next(&body),
+            body,
             records: streams.values().map(StreamBody::records).sum(),
             line_bytes: streams.values().map(StreamBody::line_bytes).sum(),
             read_bytes,
@@ -173,7 +193,7 @@ impl Batcher {
     pub(super) fn end(&self) {
         if let Some(more) = self.refused.checked_sub(REFUSED_NAMED_MAX).filter(|more| *more > 0) {
             // Who does not send any more has said why.
-            let _ = self.tell(News::Refused(format!("{}: {more} more records were not sent", self.name)));
+            let _ = self.tell(News::Refused(format!("{}: {more} more records were cut or not sent", self.name)));
         }
     }
 }
@@ -185,7 +205,8 @@ mod tests {
     #[test]
     fn a_file_names_its_service_and_the_command_line_wins() {
         let labels = [("env".to_owned(), "test".to_owned())];
-        let mut batcher = Batcher::new(Path::new("/var/log/nginx.access.log.gz"), &labels, mpsc::channel(1).0);
+        let mut batcher =
+            Batcher::new(Path::new("/var/log/nginx.access.log.gz"), &labels, Inputs::default(), mpsc::channel(1).0);
         let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];
         batcher.push(&Line { labels: brought, text: "x".into(), ..Line::default() });
         let streams: Vec<&str> = batcher.streams.keys().map(String::as_str).collect();

@@ -77,6 +77,9 @@ pub(super) struct Follower {
     open: Vec<Open>,
     batcher: Batcher,
     consumed: u64,
+    /// The positions that were handed over last, and how often a file has begun anew under the name.
+    state: Vec<u8>,
+    generation: u64,
     /// What was said last of trouble.
     trouble: Option<String>,
 }
@@ -84,12 +87,16 @@ pub(super) struct Follower {
 impl Follower {
     pub(super) fn new(path: &Path, format: Format, place: Place, batcher: Batcher) -> Self {
         let place = Arc::new(place);
-        Self { path: path.to_owned(), format, place, open: Vec::new(), batcher, consumed: 0, trouble: None }
+        let (open, state) = Default::default();
+        Self { path: path.to_owned(), format, place, open, batcher, consumed: 0, state, generation: 0, trouble: None }
     }
 
     /// Follows until nobody sends any more.
     pub(super) fn run(mut self) {
         self.resume();
+        if !self.open.is_empty() {
+            self.continue_at(self.positions());
+        }
         loop {
             let turned = self.turn();
             let goes_on = match turned {
@@ -166,6 +173,7 @@ impl Follower {
             self.open.push(open);
             return Ok(());
         }
+        self.generation += u64::from(!self.open.is_empty());
         // What was cut or written anew has nothing left to read.
         self.open.retain(|open| open.whole.is_in(&open.file).unwrap_or(false));
         self.open.push(Open::new(file, self.format, None)?);
@@ -200,11 +208,26 @@ impl Follower {
         Ok(true)
     }
 
+    fn positions(&self) -> Vec<u8> {
+        encode(&self.open.iter().map(|open| open.whole.clone()).collect::<Vec<_>>())
+    }
+
+    /// Ties the next key to the positions that a restart would load, so that a batch which was stored just before a crash is recognized.
+    /// A file that is cut and written anew comes to the same positions again, in a later generation.
+    fn continue_at(&mut self, state: Vec<u8>) {
+        if state != self.state {
+            self.batcher.keys.continue_at(&[&state[..], &self.generation.to_le_bytes()].concat());
+            self.state = state;
+        }
+    }
+
     fn hand_over(&mut self) -> bool {
-        let reached = self.batcher.patience().map(|_| {
-            let positions: Vec<Position> = self.open.iter().map(|open| open.whole.clone()).collect();
-            Reached { place: Arc::clone(&self.place), state: encode(&positions) }
-        });
-        self.batcher.hand_over(self.consumed, reached)
+        let state = self.batcher.patience().map(|_| self.positions());
+        let reached = state.clone().map(|state| Reached { place: Arc::clone(&self.place), state });
+        let goes_on = self.batcher.hand_over(self.consumed, reached);
+        if let Some(state) = state {
+            self.continue_at(state);
+        }
+        goes_on
     }
 }

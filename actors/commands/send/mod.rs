@@ -1,10 +1,11 @@
 //! `millpond send`: files, standard input or growing files to the push API, in batches of about 1 MiB.
 //!
 //! Reading and encoding run on threads; batches travel one after the other, so the order of a file is the order of its
-//! stream. A batch that was not confirmed is sent again, the same bytes, which a node stores once.
+//! stream. A batch that was not confirmed is sent again under the same key, so a node stores it once.
 
 mod batch;
 mod follow;
+mod key;
 mod place;
 
 use std::fs::File;
@@ -29,6 +30,7 @@ use tokio::time::timeout;
 
 use self::batch::{Batch, Batcher, News};
 use self::follow::Follower;
+use self::key::Inputs;
 use self::place::Place;
 use super::{RecordsArgs, counted, human_bytes, label_argument, now};
 
@@ -53,11 +55,14 @@ Examples:
 
 What a file is, its content says: JSON objects, syslog, what Docker and Kubernetes write, or lines of text. The time that a record
 brings is its time, and the time of sending where it brings none. Of a JSON object, `service`, `host`, `level` and what is in `labels`
-become labels, and all but its time and its message become fields.
+become labels, and all but its time and its message become fields. Fields that do not fit move into the line. A line that is too long
+is stored cut, with the field `truncated`. A time that lies ahead becomes the time of arrival, and stays in `original_timestamp`.
+
+A file whose records have times is stored once, however often it is sent within a day. Records without times are stored each time.
 
 --follow keeps in a small file how far each file is stored, so a restart goes on there. Deleting that file sends everything again.
 
-Exit codes: 0 everything is stored on a majority; 1 something was refused or not confirmed; 2 wrong usage.")]
+Exit codes: 0 everything is stored on a majority; 1 something was refused, cut or not confirmed; 2 wrong usage.")]
 pub(crate) struct Args {
     /// Files to send; `-` or none is standard input
     files: Vec<PathBuf>,
@@ -85,6 +90,7 @@ pub(crate) struct Args {
 struct Reading {
     labels: Vec<(String, String)>,
     format: Format,
+    inputs: Inputs,
 }
 
 #[derive(Default)]
@@ -113,6 +119,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let patience = if args.follow { Duration::MAX } else { args.patience };
     let nodes = args.nodes.chosen();
     let mut pusher = Pusher::new(nodes.client(ATTEMPT)?, nodes.urls(), 0, patience);
+    pusher.is_lenient = true;
     let mut summary = Summary::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let interrupted = loop {
@@ -151,7 +158,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Reads the files on threads: one after the other, or each by itself where they are followed.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     let (sender, news) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let reading = Reading { labels: args.labels.clone(), format: args.format };
+    let reading = Reading { labels: args.labels.clone(), format: args.format, inputs: Inputs::default() };
     if !args.follow {
         thread::spawn(move || read_files(&files, &reading, &sender));
         return news;
@@ -160,7 +167,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     let way = format!("{:?} {:?}", args.labels, args.nodes.chosen().urls());
     for file in files {
         let place = Place::new(&folder, &file, &way);
-        let batcher = Batcher::new(&file, &reading.labels, sender.clone());
+        let batcher = Batcher::new(&file, &reading.labels, reading.inputs.clone(), sender.clone());
         thread::spawn(move || Follower::new(&file, reading.format, place, batcher).run());
     }
     news
@@ -168,7 +175,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
 
 async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
     let patience = pusher.patience;
-    let mut pushing = std::pin::pin!(pusher.push(&batch.body));
+    let mut pushing = std::pin::pin!(pusher.push_as(Some(&batch.key), &batch.body));
     let pushed = match timeout(QUIET_FOR, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
@@ -192,7 +199,7 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
             // A node says how many it stored all the same.
             let stored = text.split_once(" records stored").and_then(|(stored, _)| stored.parse().ok()).unwrap_or(0);
             summary.records += stored;
-            summary.refused += batch.records.saturating_sub(stored);
+            summary.refused += batch.records.saturating_sub(stored).max(1);
         }
         Err(error) => return Err(error).context(format!("after {} records", summary.records)),
     }
@@ -236,7 +243,7 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
 /// Sends the lines of files one after the other.
 fn read_files(files: &[PathBuf], args: &Reading, news: &mpsc::Sender<News>) {
     for file in files {
-        let mut batcher = Batcher::new(file, &args.labels, news.clone());
+        let mut batcher = Batcher::new(file, &args.labels, args.inputs.clone(), news.clone());
         match read_file(file, args.format, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
@@ -265,8 +272,11 @@ fn read_file(file: &Path, format: Format, batcher: &mut Batcher) -> io::Result<b
         }
     });
     let (mut reader, mut consumed) = (format.reader(now()), 0);
+    // A file must be cut into the same batches each time, or a second run would store it again. So only a pipe has a deadline.
+    let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file()) && file.as_os_str() != "-";
+    let patience = |batcher: &Batcher| batcher.patience().filter(|_| !is_file);
     loop {
-        let piece = match batcher.patience() {
+        let piece = match patience(batcher) {
             None => pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
             Some(patience) => pieces.recv_timeout(patience),
         };
@@ -291,7 +301,7 @@ fn read_file(file: &Path, format: Format, batcher: &mut Batcher) -> io::Result<b
                 return Ok(false);
             }
         }
-        let is_due = batcher.patience().is_some_and(|patience| patience.is_zero());
+        let is_due = patience(batcher).is_some_and(|patience| patience.is_zero());
         if (is_end || is_due) && !batcher.hand_over(consumed, None) {
             return Ok(false);
         }
@@ -312,7 +322,7 @@ mod tests {
         let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
         let (sender, mut news) = mpsc::channel(16);
-        read_files(&[file], &Reading { labels: Vec::new(), format: Format::Auto }, &sender);
+        read_files(&[file], &Reading { labels: Vec::new(), format: Format::Auto, inputs: Inputs::default() }, &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(news) = news.blocking_recv() {

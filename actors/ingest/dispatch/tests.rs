@@ -94,6 +94,7 @@ impl Ingester {
             accepted: shards.len(),
             raw_bytes: bytes,
             items: Items::default(),
+            is_keyed_by_body: false,
             refusals: Refusals::default(),
             charge: Account::new(1).charge(1).unwrap(),
         };

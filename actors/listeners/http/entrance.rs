@@ -44,6 +44,8 @@ pub struct Entrance {
     /// For those who send; absent where only operators are served.
     senders: Option<Arc<(Pages, Intake)>>,
     routes: Router,
+    /// The setting `dedup` of the port.
+    dedup: bool,
 }
 
 /// Answers all paths that are not served.
@@ -70,7 +72,12 @@ impl Entrance {
         senders: Option<(Pages, Intake)>,
         routes: Router,
     ) -> Self {
-        Self { names, guard, audit, senders: senders.map(Arc::new), routes }
+        Self { names, guard, audit, senders: senders.map(Arc::new), routes, dedup: true }
+    }
+
+    /// The same entrance for a port with this setting.
+    pub(super) fn with_dedup(&self, dedup: bool) -> Self {
+        Self { dedup, ..self.clone() }
     }
 
     /// The way in for records; none where only operators are served.
@@ -114,6 +121,9 @@ impl Entrance {
         // Without authentication nothing is audited and no pass ends, so the head is not needed again.
         let kept = self.guard.authenticates().then(|| head.clone());
         let changes = need.changes(&head.method);
+        if !self.dedup {
+            head.extensions.insert(intake::NoDedup);
+        }
         let request = Request::from_parts(head, pass.limit_request(body));
         let who = Arc::clone(&identity.name);
         let response = match (endpoint, self.senders.as_deref()) {

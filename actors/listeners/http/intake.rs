@@ -17,15 +17,20 @@ use hyper::body::Frame;
 use millpond::access::Identity;
 use millpond::id::Key;
 use millpond::limits;
-use millpond::protocol::{BodyKind, Encoding, Framing, Preset, ProtocolError, SHARDS_HEADER, Verdict as Judgement};
+use millpond::protocol::{
+    BodyKind, Encoding, Framing, LENIENT_HEADER, Preset, ProtocolError, SHARDS_HEADER, Verdict as Judgement,
+};
 use tokio::time::{Instant, timeout};
 
 use super::drain::drain;
 use super::endpoints::{Endpoint, Landed, Serve, journald};
+use super::params::Params;
 use crate::env::Random;
-use crate::ingest::{Content, Gate, Landing, NO_ROOM, Verdict};
+use crate::ingest::{Content, Gate, Landing, NO_ROOM, Retries, Verdict};
 use crate::listeners::relay::Relay;
+use crate::listeners::spool::Spool;
 use crate::metrics::Metrics;
+use crate::site::Site;
 use crate::site::memory::Charge;
 
 /// Why records are refused whose streams are beyond the tenant's bound, as it is counted and answered.
@@ -34,6 +39,13 @@ pub(super) const TOO_MANY_STREAMS: &str = "too_many_streams";
 const TENANT_HEADER: &str = "x-scope-orgid";
 /// The client's own key.
 const KEY_HEADER: &str = "idempotency-key";
+/// Turn off the rule that an equal body is a retry.
+const DEDUP_HEADER: &str = "x-millpond-dedup";
+const DEDUP_PARAMETER: &str = "dedup";
+
+/// Marks the requests of a listener with `dedup = false`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NoDedup;
 
 /// What every way in needs. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -44,6 +56,10 @@ pub struct Intake {
     pub metrics: Arc<Metrics>,
     /// For the keys of batches that have none.
     pub random: Arc<dyn Random>,
+    /// Where large Fluent chunks wait.
+    pub spool: Spool,
+    /// The nodes of the cluster, for clients that ask for them.
+    pub site: Arc<Site>,
 }
 
 /// Why a request was refused before an ingester saw it.
@@ -58,7 +74,7 @@ pub struct Refused {
 }
 
 impl Refused {
-    pub(super) fn new(status: StatusCode, why: impl ToString) -> Self {
+    pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
         Self { status, why: millpond::access::redact(&why.to_string()), retry_after: None }
     }
 
@@ -101,6 +117,12 @@ fn status_of(error: &ProtocolError) -> StatusCode {
 }
 
 impl Intake {
+    /// That of a node.
+    pub fn new(gate: Gate, site: &Site) -> Self {
+        let (metrics, random) = (Arc::clone(&site.metrics), Arc::clone(&site.env.random));
+        Self { gate, metrics, random, spool: Spool::new(site.env.clone()), site: Arc::new(site.clone()) }
+    }
+
     /// Serves a request of a sender.
     pub(super) async fn serve(&self, endpoint: &Endpoint, request: Request, identity: Arc<Identity>) -> Response {
         let (head, body) = request.into_parts();
@@ -109,13 +131,13 @@ impl Intake {
             return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, endpoint.methods)]).into_response();
         }
         let content = match endpoint.serve {
-            Serve::Probe(probe) => return probe(&head, &beginning(body).await, &self.gate),
+            Serve::Probe(probe) => return probe(&head, &beginning(body).await, self),
             Serve::Whole(read) => read(&head, &identity),
             Serve::Upload(read) => match read(&head, &identity) {
-                Ok(Content::Sent { tenant, preset, encoding: Encoding::Identity, .. }) => {
+                Ok(Content::Sent { tenant, preset, retries, encoding: Encoding::Identity, .. }) => {
                     let (relay, mut body) = (Relay::new(self.clone(), Framing::Journal, &tenant, preset), body);
                     // Boxed, or every push would carry its size. The relay counts what it stores.
-                    let landed = Box::pin(journald::upload(&relay, &mut body)).await;
+                    let landed = Box::pin(journald::upload(&relay, retries, &mut body)).await;
                     drain(body);
                     return answer(endpoint, &head, landed.as_ref());
                 }
@@ -163,11 +185,16 @@ impl Intake {
         let Some(landing) = landing else { return self.metrics.ingested(protocol, status.as_u16(), 0, 0) };
         let stored = if matches!(landing.verdict, Verdict::Stored) { landing.accepted as u64 } else { 0 };
         self.metrics.ingested(protocol, status.as_u16(), stored, landing.raw_bytes as u64);
-        if landing.beyond.records > 0 {
-            self.metrics.discarded(TOO_MANY_STREAMS, landing.beyond.records as u64);
-        }
+        let metrics = &self.metrics.ingest;
+        metrics.refused(protocol, TOO_MANY_STREAMS, landing.beyond.records as u64);
         for (reason, records) in &landing.refusals.counts {
-            self.metrics.discarded(reason.metric(), *records as u64);
+            metrics.refused(protocol, reason.metric(), *records as u64);
+        }
+        if landing.is_equal_body {
+            metrics.equal_body(protocol);
+        }
+        for (repair, records) in landing.refusals.repairs.iter().filter(|_| stored > 0) {
+            metrics.repaired(protocol, repair.metric(), *records as u64);
         }
     }
 }
@@ -220,13 +247,7 @@ pub(super) fn failure(verdict: &Verdict) -> Option<(StatusCode, String)> {
         Verdict::Conflict => {
             (StatusCode::UNPROCESSABLE_ENTITY, "this idempotency key was used with another body".to_owned())
         }
-        Verdict::TooManyStreams => {
-            let most = limits::STREAMS_PER_TENANT_MAX;
-            (
-                StatusCode::BAD_REQUEST,
-                format!("the tenant would have more than {most} streams in a shard; use fewer label values"),
-            )
-        }
+        Verdict::TooManyStreams => (StatusCode::BAD_REQUEST, crate::ingest::TOO_MANY_STREAMS.to_owned()),
         Verdict::Unavailable(why) => (StatusCode::SERVICE_UNAVAILABLE, (*why).to_owned()),
         Verdict::TimedOut => {
             let why = "no outcome in time: the records may be stored or not; send the request again, whole";
@@ -237,28 +258,30 @@ pub(super) fn failure(verdict: &Verdict) -> Option<(StatusCode, String)> {
 
 /// What the headers say of the body of a client.
 pub(super) fn sent(
-    headers: &HeaderMap,
+    head: &request::Parts,
     identity: &Identity,
     kind: impl FnOnce(Option<&str>) -> Result<BodyKind, ProtocolError>,
     partial: bool,
 ) -> Result<Content, Refused> {
-    let kind = kind(text(headers, header::CONTENT_TYPE.as_str())?)?;
-    sent_as(headers, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset::default())
+    let kind = kind(text(&head.headers, header::CONTENT_TYPE.as_str())?)?;
+    let lenient = switch(LENIENT_HEADER, text(&head.headers, LENIENT_HEADER)?)?.unwrap_or(false);
+    sent_as(head, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset { lenient, ..Preset::default() })
 }
 
 /// The same where the kind is known, and the header that names the encoding.
 pub(super) fn sent_as(
-    headers: &HeaderMap,
+    head: &request::Parts,
     identity: &Identity,
     (kind, encoding): (BodyKind, &str),
     partial: bool,
     preset: Preset,
 ) -> Result<Content, Refused> {
+    let headers = &head.headers;
     Ok(Content::Sent {
         tenant: identity.sends_for(named_tenant(headers)?)?.into(),
         kind,
         encoding: Encoding::from_header(text(headers, encoding)?)?,
-        idempotency_key: idempotency_key(headers)?,
+        retries: Retries { key: idempotency_key(headers)?, equal_is_new: !dedups(head)?, ..Retries::default() },
         partial,
         preset,
     })
@@ -287,6 +310,23 @@ pub(super) fn text<'h>(headers: &'h HeaderMap, name: &str) -> Result<Option<&'h 
 /// The tenant that a request names.
 pub(super) fn named_tenant(headers: &HeaderMap) -> Result<Option<&str>, Refused> {
     text(headers, TENANT_HEADER)
+}
+
+/// Whether an equal body is a retry. The URL goes before the header, and both before the listener's setting.
+fn dedups(head: &request::Parts) -> Result<bool, Refused> {
+    let query = head.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
+    let of_url = switch(DEDUP_PARAMETER, Params::of_url(query)?.get(DEDUP_PARAMETER))?;
+    let of_header = switch(DEDUP_HEADER, text(&head.headers, DEDUP_HEADER)?)?;
+    Ok(of_url.or(of_header).unwrap_or(head.extensions.get::<NoDedup>().is_none()))
+}
+
+fn switch(name: &str, value: Option<&str>) -> Result<Option<bool>, Refused> {
+    let read = |value: &str| match value.to_ascii_lowercase().as_str() {
+        "true" | "on" | "1" => Ok(true),
+        "false" | "off" | "0" => Ok(false),
+        _ => Err(Refused::new(StatusCode::BAD_REQUEST, format!("`{name}` must be true or false"))),
+    };
+    value.map(read).transpose()
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Refused> {
@@ -371,8 +411,14 @@ mod tests {
         headers
     }
 
+    fn head(pairs: &[(&'static str, &str)]) -> request::Parts {
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.headers = headers(pairs);
+        head
+    }
+
     fn status(pairs: &[(&'static str, &str)]) -> u16 {
-        sent(&headers(pairs), &Identity::anybody(), BodyKind::of_push, true)
+        sent(&head(pairs), &Identity::anybody(), BodyKind::of_push, true)
             .map_or_else(|refused| refused.status.as_u16(), |_| 0)
     }
 
@@ -389,19 +435,19 @@ mod tests {
             kind: BodyKind::LokiJson,
             preset: Preset::default(),
             encoding: Encoding::Gzip,
-            idempotency_key: Some("k1".to_owned()),
+            retries: Retries::by_key("k1".to_owned()),
             partial: true,
         };
-        assert_eq!(sent(&headers(&pairs), &Identity::anybody(), BodyKind::of_push, true), Ok(want));
+        assert_eq!(sent(&head(&pairs), &Identity::anybody(), BodyKind::of_push, true), Ok(want));
         let bare = Content::Sent {
             tenant: "fake".into(),
             kind: BodyKind::Records,
             preset: Preset::default(),
             encoding: Encoding::Identity,
-            idempotency_key: None,
+            retries: Retries::default(),
             partial: false,
         };
-        assert_eq!(sent(&headers(&[]), &Identity::anybody(), BodyKind::of_records, false), Ok(bare));
+        assert_eq!(sent(&head(&[]), &Identity::anybody(), BodyKind::of_records, false), Ok(bare));
     }
 
     #[test]

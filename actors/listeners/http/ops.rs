@@ -108,6 +108,9 @@ pub struct StatusReport {
     /// What it knows of backups.
     #[serde(default)]
     pub backup: BackupReport,
+    /// The records that it has refused since it started.
+    #[serde(default)]
+    pub refused: Vec<metrics::RefusedReport>,
     /// Every replica and every link to a peer, with the facts it shows in the tree.
     pub parts: Vec<ActorReport>,
 }
@@ -195,6 +198,7 @@ async fn status(State(state): State<Arc<OpsState>>) -> Response {
             restarts,
             space: (state.space)(),
             backup: (state.backup)(),
+            refused: state.metrics.ingest.refusals(),
             parts: all
                 .into_iter()
                 .filter(|actor| ["replica", "peer", "peer-link"].contains(&actor.kind.as_str()))

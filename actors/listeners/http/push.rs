@@ -38,14 +38,9 @@ mod tests {
     use crate::ingest::{Beyond, Verdict};
 
     fn landing(verdict: Verdict, body: &'static str) -> Landing {
-        let intake = decode(
-            BodyKind::Json,
-            &body.into(),
-            &Acceptance { now: 0, latest: 0, oldest: None },
-            &Default::default(),
-            &mut |_| true,
-        )
-        .unwrap();
+        let intake =
+            decode(BodyKind::Json, &body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, &Default::default())
+                .unwrap();
         let (accepted, refusals) = (intake.accepted, intake.refusals);
         Landing { accepted, refusals, ..Landing::of(verdict) }
     }

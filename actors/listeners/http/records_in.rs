@@ -64,7 +64,7 @@ pub(super) fn answer(landed: Result<&Landing, &Refused>) -> Response {
     };
     let (status, error) = match failure(&landing.verdict) {
         Some((status, why)) => (status, Some(why)),
-        None if landing.accepted == 0 && !landing.refusals.is_empty() => {
+        None if landing.accepted == 0 && landing.refused().is_some() => {
             (StatusCode::BAD_REQUEST, Some("nothing was stored: lines were refused".to_owned()))
         }
         None => (StatusCode::OK, None),
@@ -91,26 +91,13 @@ mod tests {
     use millpond::protocol::{Acceptance, BodyKind, decode};
 
     use super::*;
-    use crate::ingest::{Beyond, Verdict};
+    use crate::ingest::Verdict;
 
     async fn said(verdict: Verdict, accepted: usize, body: &'static str) -> (u16, serde_json::Value) {
-        let intake = decode(
-            BodyKind::Json,
-            &body.into(),
-            &Acceptance { now: 0, latest: 0, oldest: None },
-            &Default::default(),
-            &mut |_| true,
-        )
-        .unwrap();
-        let landing = Landing {
-            items: Vec::new(),
-            verdict,
-            accepted,
-            raw_bytes: 0,
-            refusals: intake.refusals,
-            beyond: Beyond::default(),
-            shards: Vec::new(),
-        };
+        let intake =
+            decode(BodyKind::Json, &body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, &Default::default())
+                .unwrap();
+        let landing = Landing { accepted, refusals: intake.refusals, ..Landing::of(verdict) };
         let response = answer(Ok(&landing));
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();

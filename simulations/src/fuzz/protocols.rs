@@ -83,8 +83,7 @@ fn samples(pen: &mut Pen) -> Vec<Sample<'static>> {
 }
 
 fn as_written(kind: BodyKind, body: &Bytes, samples: &[Sample<'_>]) -> Result<(), String> {
-    let intake =
-        decode(kind, body, &ACCEPTANCE, &Preset::default(), &mut |_| true).map_err(|error| error.to_string())?;
+    let intake = decode(kind, body, &ACCEPTANCE, &Preset::default()).map_err(|error| error.to_string())?;
     let is_there = |sample: &Sample<'_>| {
         let streams = intake.streams.iter().filter(|stream| stream.labels.get("service_name") == Some(sample.service));
         streams.flat_map(|stream| &stream.records).any(|record| {

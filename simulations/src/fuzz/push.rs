@@ -287,8 +287,8 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
 }
 
 pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Outcome {
-    let Ok(mut intake) = decode(kind, body, acceptance, preset, &mut |_| true) else { return Ok(false) };
-    if decode(kind, body, acceptance, preset, &mut |_| true).as_ref() != Ok(&intake) {
+    let Ok(mut intake) = decode(kind, body, acceptance, preset) else { return Ok(false) };
+    if decode(kind, body, acceptance, preset).as_ref() != Ok(&intake) {
         return Err("it is judged otherwise the second time".to_owned());
     }
     intake.streams.extend(intake.keyed.drain(..).map(|keyed| keyed.stream));

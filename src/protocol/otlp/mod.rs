@@ -8,8 +8,7 @@ pub(super) mod protobuf;
 
 use super::document::Document;
 use super::gather::{Found, Gather};
-use super::{ProtocolError, RefusalReason};
-use crate::limits::METADATA_FIELDS_MAX;
+use crate::protocol::ProtocolError;
 use crate::reader::json::Any;
 use crate::record::Text;
 
@@ -69,24 +68,22 @@ struct Log {
 
 impl Log {
     fn take(self, gather: &mut Gather<'_>, resource: &Found, scope: &Found) -> Result<(), ProtocolError> {
-        gather.take(self.found(resource, scope)).map(drop)
+        gather.take(Ok(self.found(resource, scope))).map(drop)
     }
 
-    fn found(self, resource: &Found, scope: &Found) -> Result<Found, RefusalReason> {
+    fn found(self, resource: &Found, scope: &Found) -> Found {
         let shared = scope.fields.len() + resource.fields.len();
-        if shared > METADATA_FIELDS_MAX {
-            return Err(RefusalReason::TooManyFields);
-        }
+        let nanos = [self.time, self.observed].into_iter().find(|time| *time > 0);
         let mut found = Found {
-            time: [self.time, self.observed]
-                .into_iter()
-                .find(|time| *time > 0)
-                .map(|time| i64::try_from(time).unwrap_or(i64::MAX)),
+            time: nanos.and_then(|nanos| i64::try_from(nanos).ok()),
             text: self.body.map(|body| body.text).unwrap_or_default(),
             labels: resource.labels.clone(),
             fields: Vec::with_capacity(shared + self.attributes.0.len() + 3),
             ..Found::default()
         };
+        if let (None, Some(nanos)) = (found.time, nanos) {
+            found.invalid_time(nanos.to_string().into());
+        }
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
         found.field("severity_text", self.severity_text);
@@ -97,6 +94,6 @@ impl Log {
         found.field("event_name", self.event);
         found.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
         self.attributes.flatten_into(&mut found.fields);
-        Ok(found)
+        found
     }
 }

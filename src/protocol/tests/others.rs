@@ -43,9 +43,8 @@ fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() 
     let read = |latest| {
         let (body, acceptance) =
             ("<14>1 1970-01-01T06:00:00Z - - - - - text".into(), Acceptance { now: 0, latest, oldest: None });
-        let intake =
-            crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default(), &mut |_| true).unwrap();
-        (intake.streams[0].records[0].timestamp, intake.time_refusals != 0)
+        let intake = crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default()).unwrap();
+        (intake.streams[0].records[0].timestamp, intake.decisions != 0)
     };
     assert_eq!([read(6 * HOUR), read(0)], [(6 * HOUR, false), (0, true)]);
 }

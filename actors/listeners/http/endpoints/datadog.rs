@@ -8,8 +8,8 @@ use millpond::protocol::BodyKind;
 use serde_json::json;
 
 use super::{Landed, content, preset};
-use crate::ingest::{Content, Gate};
-use crate::listeners::http::intake::{Refused, all_stored};
+use crate::ingest::Content;
+use crate::listeners::http::intake::{Intake, Refused, all_stored};
 use crate::listeners::http::json::json as answer_json;
 
 pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, Refused> {
@@ -25,6 +25,6 @@ pub(super) fn answer(_: &Parts, landed: Landed<'_>) -> Response {
 }
 
 /// The guard has let the key in.
-pub(super) fn validate(_: &Parts, _: &[u8], _: &Gate) -> Response {
+pub(super) fn validate(_: &Parts, _: &[u8], _: &Intake) -> Response {
     answer_json(StatusCode::OK, &json!({ "valid": true }))
 }

@@ -12,9 +12,11 @@ use millpond::protocol::{Action, BodyKind, Fate, Item, RefusalReason};
 use serde_json::{Value, json};
 
 use super::{Landed, content, preset};
-use crate::ingest::{Content, Gate};
-use crate::listeners::http::intake::{Refused, outcome};
+use crate::ingest::Content;
+use crate::listeners::http::intake::{Intake, Refused, outcome};
+use crate::listeners::http::nodes::urls;
 use crate::listeners::http::params::{Params, decode_segment};
+use crate::site::Site;
 
 /// Clients of version 8 take it, and those of 9 take the last of 8.
 const VERSION: &str = "8.19.0";
@@ -80,13 +82,8 @@ fn failure(Refused { status, why, .. }: &Refused) -> Response {
     respond(*status, json!({ "error": error, "status": status.as_u16() }).to_string())
 }
 
-/// The items of a request. Which of them were of streams beyond the bound is not known, so such a request fails as one.
 fn items(landed: Landed<'_>) -> Result<&[Item], Refused> {
-    let landing = outcome(landed)?;
-    if landing.beyond.is_empty() {
-        return Ok(&landing.items);
-    }
-    Err(Refused::new(StatusCode::BAD_REQUEST, landing.refused().unwrap_or_default()))
+    outcome(landed).map(|landing| &landing.items[..])
 }
 
 /// The status of an item, and its result, or the type of its error with the reason.
@@ -159,11 +156,39 @@ pub(in crate::listeners::http) fn about() -> Response {
     respond(StatusCode::OK, about.to_string())
 }
 
-pub(super) fn probe(head: &Parts, _: &[u8], gate: &Gate) -> Response {
+/// Clients replace their hosts by this list, so each address must be one that they can reach. A client that came by another address than
+/// a node's own came through a proxy or under an alias, and is given only that address.
+fn nodes(head: &Parts, site: &Site) -> Value {
+    let urls = urls(site);
+    let mut addresses: Vec<String> =
+        urls.iter().filter_map(|(_, url)| Some(url.split_once("://")?.1.to_owned())).collect();
+    let said =
+        |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+    if let Some(host) = said("host") {
+        let is_tls = said("x-forwarded-proto").map_or(site.config.node.tls.is_some(), |scheme| scheme == "https");
+        let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
+        let used = if has_port { host.to_owned() } else { format!("{host}:{}", if is_tls { 443 } else { 80 }) };
+        if !addresses.contains(&used) {
+            addresses = vec![used];
+        }
+    }
+    let count = addresses.len();
+    let node = |address: String| {
+        let about = json!({
+            "name": address, "version": VERSION, "roles": ["data", "ingest", "master"], "attributes": {},
+            "http": { "publish_address": address },
+        });
+        (address, about)
+    };
+    let nodes: serde_json::Map<_, _> = addresses.into_iter().map(node).collect();
+    json!({ "_nodes": { "total": count, "successful": count, "failed": 0 }, "cluster_name": "millpond", "nodes": nodes })
+}
+
+pub(super) fn probe(head: &Parts, _: &[u8], intake: &Intake) -> Response {
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let licence = json!({ "uid": "millpond", "type": "basic", "mode": "basic", "status": "active" });
     let body = match segment(head, 0).unwrap_or_default() {
-        "_cluster" | "_cat" => match gate.ready() {
+        "_cluster" | "_cat" => match intake.gate.ready() {
             Ok(()) => json!({ "cluster_name": "millpond", "status": "green", "timed_out": false }),
             Err(why) => return failure(&Refused::new(StatusCode::SERVICE_UNAVAILABLE, why)),
         },
@@ -171,7 +196,7 @@ pub(super) fn probe(head: &Parts, _: &[u8], gate: &Gate) -> Response {
         "_license" | "_xpack" => {
             json!({ "license": licence, "features": { "ilm": { "available": false, "enabled": false } } })
         }
-        "_nodes" => json!({ "nodes": {} }),
+        "_nodes" => nodes(head, &intake.site),
         "_security" => json!({ "username": "millpond", "roles": [], "enabled": true }),
         "_index_template" => {
             json!({ "index_templates": [{ "name": name, "index_template": { "index_patterns": [] } }] })
@@ -183,7 +208,7 @@ pub(super) fn probe(head: &Parts, _: &[u8], gate: &Gate) -> Response {
 }
 
 /// No index is said to exist, or a health check of a wrong path would pass. Each may be created.
-pub(super) fn index(head: &Parts, _: &[u8], _: &Gate) -> Response {
+pub(super) fn index(head: &Parts, _: &[u8], _: &Intake) -> Response {
     let status = if head.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
     respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(head, 0) }).to_string())
 }

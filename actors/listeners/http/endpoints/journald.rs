@@ -1,22 +1,25 @@
 //! `systemd-journal-upload`. Its first request holds the whole journal, so the body is stored piece by piece.
 //!
-//! It goes on behind its last request that was answered 202. So entries that are refused are answered 202 too, or it would never get
-//! past them.
+//! It goes on behind its last request that was answered 202. So entries older than the retention are answered 202 too, or it would never
+//! get past them. Entries of a stream beyond the tenant's limit are answered 429: they stay in the journal until there is room.
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use millpond::access::Identity;
 use millpond::limits;
 use millpond::protocol::BodyKind;
 use tokio::time::{Instant, timeout};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Landed, content, preset};
-use crate::ingest::{Content, Landing, Verdict};
+use crate::ingest::{Content, Landing, Retries, Verdict};
 use crate::listeners::http::intake::{Refused, outcome, text};
 use crate::listeners::http::query::refusal;
+use crate::listeners::inbox::Flush;
 use crate::listeners::relay::{Relay, Resent};
 
 const TYPE: &str = "application/vnd.fdo.journal";
@@ -30,10 +33,15 @@ pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, Refused> {
 }
 
 /// Stores a body of any length. Nothing more of it is read while a batch is stored.
-pub(in crate::listeners::http) async fn upload(relay: &Relay, body: &mut Body) -> Result<Landing, Refused> {
-    let (mut inbox, mut all, mut heard) = (relay.inbox(), Landing::of(Verdict::Stored), Instant::now());
+pub(in crate::listeners::http) async fn upload(
+    relay: &Relay,
+    retries: Retries,
+    body: &mut Body,
+) -> Result<Landing, Refused> {
+    let (mut inbox, mut heard) = (relay.inbox(), Instant::now());
+    let mut upload = Upload { relay, retries, all: Landing::of(Verdict::Stored) };
     loop {
-        let pauses = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
+        let flush = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
             Ok(None) => break,
             // The client sends the entries again that are not stored by now.
             Ok(Some(Err(error))) => {
@@ -42,19 +50,40 @@ pub(in crate::listeners::http) async fn upload(relay: &Relay, body: &mut Body) -
             Ok(Some(Ok(frame))) => {
                 inbox.feed(&frame.into_data().unwrap_or_default()).await?;
                 heard = Instant::now();
-                false
+                Flush::Full
             }
-            Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => true,
+            Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
+                Flush::Whole
+            }
             Err(_) => return Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the body makes no progress")),
         };
-        while let Some(batch) = inbox.batch(pauses).map_err(|error| relay.unreadable(error))? {
-            all.add(relay.store(batch.body, Resent::BySender).await?);
+        while let Some(batch) = inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
+            upload.store(batch.body, batch.messages).await?;
         }
     }
     if let Some(rest) = inbox.rest() {
-        all.add(relay.store(rest, Resent::BySender).await?);
+        upload.store(rest, 1).await?;
     }
-    Ok(all)
+    Ok(upload.all)
+}
+
+struct Upload<'r> {
+    relay: &'r Relay,
+    retries: Retries,
+    all: Landing,
+}
+
+impl Upload<'_> {
+    async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), Refused> {
+        // The position covers all batches so far, so that an equal one later in the upload is not taken for a retry.
+        self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
+        let landing = self.relay.store(batch, entries, Resent::Upload(self.retries.clone())).await?;
+        if !landing.is_complete() {
+            return Err(Refused::new(StatusCode::TOO_MANY_REQUESTS, landing.refused().unwrap_or_default()));
+        }
+        self.all.add(landing);
+        Ok(())
+    }
 }
 
 pub(super) fn answer(_: &Parts, landed: Landed<'_>) -> Response {

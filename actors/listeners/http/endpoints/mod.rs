@@ -14,11 +14,11 @@ use millpond::access::{Identity, Role};
 use millpond::limits;
 use millpond::protocol::{BodyKind, Preset};
 
-use super::intake::{Refused, restored, sent, text};
+use super::intake::{Intake, Refused, restored, sent, text};
 use super::params::Params;
 use super::routes::{Need, fits, has_row};
 use super::{push, records_in};
-use crate::ingest::{Content, Gate, Landing};
+use crate::ingest::{Content, Landing};
 
 /// Names fields that become labels, where a client takes no parameter in its address.
 const LABELS_HEADER: &str = "x-millpond-labels";
@@ -36,7 +36,7 @@ pub(super) enum Serve {
     /// Its body may have no end, and is stored piece by piece.
     Upload(Read),
     /// It stores nothing: a client asks whom it is talking to.
-    Probe(fn(&Parts, &[u8], &Gate) -> Response),
+    Probe(fn(&Parts, &[u8], &Intake) -> Response),
 }
 
 /// One row.
@@ -62,8 +62,8 @@ const fn post(
     Endpoint { protocol, methods: "POST", paths, need: Need::Role(Role::Write), serve, answer }
 }
 
-const PUSH: Read = |head, who| sent(&head.headers, who, BodyKind::of_push, true);
-const RECORDS: Read = |head, who| sent(&head.headers, who, BodyKind::of_records, records_in::stores_a_part(head));
+const PUSH: Read = |head, who| sent(head, who, BodyKind::of_push, true);
+const RECORDS: Read = |head, who| sent(head, who, BodyKind::of_records, records_in::stores_a_part(head));
 
 #[rustfmt::skip]
 static ENDPOINTS: [Endpoint; 18] = {
@@ -130,13 +130,13 @@ fn preset(head: &Parts, parameters: &[&'static str]) -> Result<Preset, Refused> 
         ));
     }
     let values = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
-    Ok(Preset { values, labels, zone: None })
+    Ok(Preset { values, labels, ..Preset::default() })
 }
 
 /// A body of this kind, of which what is good is stored.
 fn content(head: &Parts, who: &Identity, kind: BodyKind, preset: Preset) -> Result<Content, Refused> {
     let encoding = if kind == BodyKind::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
-    super::intake::sent_as(&head.headers, who, (kind, encoding), true, preset)
+    super::intake::sent_as(head, who, (kind, encoding), true, preset)
 }
 
 #[cfg(test)]

@@ -67,7 +67,9 @@ struct RetryInfo {
 
 impl Exported {
     fn of(landing: &Landing) -> Self {
-        let rejected_log_records = (landing.refusals.total() + landing.beyond.records) as u64;
+        // A count of zero would make it a mere warning. How many an earlier attempt refused is not remembered.
+        let rejected_log_records =
+            (landing.refusals.total() + landing.beyond.records + usize::from(landing.beyond.before)) as u64;
         Self {
             partial_success: landing
                 .refused()

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Landed, content, preset};
-use crate::ingest::{Content, Gate, Landing};
-use crate::listeners::http::intake::{Refused, outcome};
+use crate::ingest::{Content, Landing};
+use crate::listeners::http::intake::{Intake, Refused, outcome};
 use crate::listeners::http::json::json as answer_json;
 use crate::listeners::http::params::Params;
 
@@ -87,7 +87,7 @@ pub(super) fn answer(head: &Parts, landed: Landed<'_>) -> Response {
     outcome(landed).map_or_else(|refused| failure(head, &refused), |landing| stored(head, landing))
 }
 
-pub(super) fn acks(head: &Parts, body: &[u8], _: &Gate) -> Response {
+pub(super) fn acks(head: &Parts, body: &[u8], _: &Intake) -> Response {
     #[derive(Deserialize)]
     struct Asked {
         acks: Vec<u64>,
@@ -98,8 +98,8 @@ pub(super) fn acks(head: &Parts, body: &[u8], _: &Gate) -> Response {
     answer_json(StatusCode::OK, &json!({ "acks": acks.into_iter().map(|id| (id, true)).collect::<BTreeMap<_, _>>() }))
 }
 
-pub(super) fn health(head: &Parts, _: &[u8], gate: &Gate) -> Response {
-    match gate.ready() {
+pub(super) fn health(head: &Parts, _: &[u8], intake: &Intake) -> Response {
+    match intake.gate.ready() {
         Ok(()) => answer_json(StatusCode::OK, &said(Code::Healthy, "HEC is healthy")),
         Err(why) => failure(head, &Refused::new(StatusCode::SERVICE_UNAVAILABLE, why)),
     }

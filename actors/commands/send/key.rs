@@ -1,0 +1,82 @@
+//! The idempotency keys of the batches of one input.
+//!
+//! A key covers the batch and all that came before it in the input. So equal batches at different positions are all stored, and a file
+//! that is sent again is not. A record without a time gets the time of sending, which makes its batch and its key new in each run.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+/// The inputs of one run, by their first batch. Two files that begin alike are different inputs all the same.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inputs(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
+
+impl Inputs {
+    /// How many other files of this run began with this batch before this one did.
+    fn rank(&self, path: &Path, first: u128) -> usize {
+        let mut inputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let alike = inputs.entry(first).or_default();
+        alike.iter().position(|known| known == path).unwrap_or_else(|| {
+            alike.push(path.to_owned());
+            alike.len() - 1
+        })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Keys {
+    path: PathBuf,
+    /// `None` once the first batch has its key.
+    inputs: Option<Inputs>,
+    /// Stands for all that came before the next batch.
+    position: u128,
+}
+
+impl Keys {
+    pub(super) fn new(path: &Path, inputs: Inputs) -> Self {
+        Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
+    }
+
+    /// Names the position of the next batch by something that a later run can know too, without reading what came before.
+    pub(super) fn continue_at(&mut self, position: &[u8]) {
+        (self.inputs, self.position) = (None, xxh3_128(position));
+    }
+
+    /// The key of the next batch.
+    pub(super) fn next(&mut self, body: &[u8]) -> String {
+        if let Some(inputs) = self.inputs.take() {
+            self.position = inputs.rank(&self.path, xxh3_128(body)) as u128;
+        }
+        let mut hash = Xxh3::new();
+        hash.update(&self.position.to_le_bytes());
+        hash.update(body);
+        self.position = hash.digest128();
+        format!("send-{:032x}", self.position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn equal_batches_have_different_keys_and_a_second_run_has_the_same_ones() {
+        let run = |names: [&str; 2]| {
+            let inputs = Inputs::default();
+            let of = |name| {
+                let mut keys = Keys::new(Path::new(name), inputs.clone());
+                [keys.next(b"same"), keys.next(b"same")]
+            };
+            names.map(of).concat()
+        };
+        let keys = run(["a/app.log", "b/app.log"]);
+        assert_eq!(keys.iter().collect::<BTreeSet<_>>().len(), 4);
+        assert_eq!(run(["a/app.log.1", "b/app.log.1"]), keys);
+        let twice = run(["app.log", "app.log"]);
+        assert_eq!(twice[..2], twice[2..]);
+    }
+}
