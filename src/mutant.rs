@@ -151,6 +151,9 @@ pub enum Mutant {
     TwinTakesOver,
     /// Records are judged by the clock of the node that takes them. Good ones are refused. Seen when that clock is far behind.
     OwnClockTrusted,
+    /// A Fluent chunk is acknowledged although some of its records were refused. The sender discards it, and those records are lost.
+    /// Seen when a chunk has a stream more than its tenant may have.
+    DroppedRecordAcknowledged,
     /// A label that a parser finds takes the place of a stored one of its name. Seen in any answer whose lines name a label
     /// of their stream.
     ExtractedOverStored,
@@ -192,7 +195,7 @@ pub enum Mutant {
 use Mutant::*;
 
 /// Every mutant, in the order of [`NAMES`].
-const ALL: [Mutant; 56] = [
+const ALL: [Mutant; 57] = [
     AckBeforeSync,
     HardStateDropped,
     KeysNotInSnapshot,
@@ -235,6 +238,7 @@ const ALL: [Mutant; 56] = [
     OtherShardsAccepted,
     TwinTakesOver,
     OwnClockTrusted,
+    DroppedRecordAcknowledged,
     ExtractedOverStored,
     FirstAlternativeAlone,
     CountsNotAdded,
@@ -295,6 +299,7 @@ pub const NAMES: &[&str] = &[
     "other-shards-accepted",
     "twin-takes-over",
     "own-clock-trusted",
+    "dropped-record-acknowledged",
     "extracted-over-stored",
     "first-alternative-alone",
     "counts-not-added",

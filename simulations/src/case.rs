@@ -143,6 +143,11 @@ pub enum Operation {
         /// Bytes a second.
         rate: u64,
     },
+    /// The tenant of the crowded Fluent sender may have so many streams in a shard.
+    LimitStreams {
+        /// How many.
+        streams: u64,
+    },
 }
 
 /// A fault and when it happens.
@@ -390,9 +395,22 @@ pub struct Knobs {
     /// The protocols of the first writers. The others send Loki's JSON and the native form.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dialects: Vec<Dialect>,
+    /// The senders on the stream protocols; none if it is left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub senders: Option<Senders>,
     /// Of a thousand blocks that followers fetch, so many are rotten or hold other records.
     #[serde(default)]
     pub spoiled_blocks: u64,
+}
+
+/// The senders on the stream protocols.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Senders {
+    /// Milliseconds that each rests between two batches, about.
+    pub pause_ms: u64,
+    /// Whether some records have a time that is far ahead or unreadable.
+    pub unusable_times: bool,
 }
 
 /// Clients that are a burden, and what nodes may take for all that clients want.

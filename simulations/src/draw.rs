@@ -9,6 +9,7 @@ mod damage;
 mod faults;
 mod knobs;
 mod mistakes;
+mod senders;
 mod shortage;
 mod story;
 mod upgrade;
@@ -26,6 +27,8 @@ pub fn draw(seed: u64, nodes: u64) -> Case {
     knobs.burden = Some(knobs::burden(&mut Dice::new(seed, "burden")));
     knobs.dialects = knobs::dialects(&mut Dice::new(seed, "dialects"), knobs.clients);
     knobs.spoiled_blocks = *Dice::new(seed, "lies").pick(&[0, 50, 500]);
+    let (senders, stream_limit) = senders::draw(seed);
+    knobs.senders = senders;
     let shortage = shortage::Shortage::draw(seed, &mut knobs);
     let drawn = faults::draw(seed, nodes, &knobs, shortage);
     let faults::Drawn { membership, mut operations, busy_ms, faults } = drawn;
@@ -33,6 +36,7 @@ pub fn draw(seed: u64, nodes: u64) -> Case {
     let upgrades = !upgrade.is_empty();
     operations.extend(upgrade);
     operations.extend(access::draw(seed, busy_ms));
+    operations.extend(stream_limit);
     operations.sort_by_key(|planned| planned.at_ms);
     Case { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
 }

@@ -35,6 +35,10 @@ use std::fmt;
 
 use millpond::id::{NodeId, Offset, ShardId};
 
+/// The bit that is set in the id of a record which no append of the history sent. Such a record takes an offset, and all replicas and
+/// reads must agree on it. No tail shows it, and whether it should be stored is checked elsewhere.
+pub const OUTSIDE: u64 = 1 << 63;
+
 /// A moment in the global order of a history, from 1. The event of a call's beginning also stands for the call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event(pub u64);

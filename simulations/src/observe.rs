@@ -22,6 +22,8 @@ use crate::trace::Trace;
 const VIOLATIONS_MAX: usize = 20;
 /// Rare things that a sweep must have met, each at least once.
 pub const RARE: &[&str] = &[
+    "acknowledged batch sent again",
+    "acknowledgement withheld",
     "actor down",
     "actor restarted",
     "answer compared at rest",
@@ -43,6 +45,7 @@ pub const RARE: &[&str] = &[
     "drained node removed",
     "election",
     "election during recovery",
+    "equal batches acknowledged",
     "frame repeated",
     "idle node removed",
     "joint change under crash",
@@ -86,6 +89,7 @@ pub const RARE: &[&str] = &[
     "tail opened again",
     "tail with stages closed",
     "tenant held back",
+    "time far ahead replaced",
     "torn tail cut",
 ];
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use millpond::access::TenantLimits;
 use millpond::class::Class;
 use millpond::cluster::{Cluster, Command};
 use millpond::consensus::Role;
@@ -22,6 +23,7 @@ use crate::case::{Case, Operation};
 use crate::membership::{latest, state};
 use crate::node::{Node, Up};
 use crate::observe::Observed;
+use crate::workload::CROWDED;
 
 /// For how long an operation is asked for.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -116,6 +118,10 @@ impl Operators {
                 self.told.revoke(token).ok_or_else(|| Attempt::Again("nobody has it yet".to_owned()))
             }
             Operation::LimitTenant { rate } => Ok(Told::limit(rate)),
+            Operation::LimitStreams { streams } => {
+                let limits = TenantLimits { streams: Some(streams), ..TenantLimits::default() };
+                Ok(Command::SetTenant { tenant: CROWDED.to_owned(), limits: Some(limits) })
+            }
         };
         match command {
             // As the routes do: a node of the build before would not understand it.
@@ -124,7 +130,8 @@ impl Operators {
             }
             Ok(command) => {
                 let attempt = self.govern(turn, command.clone()).await;
-                if matches!(attempt, Attempt::Done) {
+                // `Told` takes any limit for that of the tenant whose rate it checks.
+                if matches!(attempt, Attempt::Done) && !matches!(operation, Operation::LimitStreams { .. }) {
                     self.told.done(&command);
                 }
                 attempt

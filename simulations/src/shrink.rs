@@ -129,6 +129,9 @@ impl<T: Tries> Shrinking<'_, T> {
         if self.case.knobs.merging.is_some() {
             candidates.push(with(&|case| case.knobs.merging = None));
         }
+        if self.case.knobs.senders.is_some() {
+            candidates.push(with(&|case| case.knobs.senders = None));
+        }
         candidates.extend((1..self.case.knobs.clients).map(|clients| with(&|case| case.knobs.clients = clients)));
         self.take(candidates)?;
         Ok(())

@@ -8,6 +8,7 @@ mod burden;
 mod dialects;
 mod follower;
 pub mod line;
+mod senders;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use bytes::Bytes;
+use millpond::access::SINGLE_TENANT;
 use millpond::id::{Offset, ShardId};
 use millpond::storage::lossy::Draws;
 use millpond_actors::client::dialect::Dialect;
@@ -30,7 +32,7 @@ use crate::case::Knobs;
 use crate::client::{Answer, call, escape, get};
 use crate::draw::Dice;
 use crate::ground::EPOCH;
-use crate::history::{History, Outcome, Sent};
+use crate::history::{Held, History, Outcome, Sent};
 use crate::naive::Record;
 use crate::node::{Fate, Node};
 use crate::observe::Observed;
@@ -39,6 +41,8 @@ use book::Book;
 use burden::Burdener;
 use follower::{Followed, Follower};
 use line::{Fields, Format};
+pub(crate) use senders::CROWDED;
+use senders::{Kind, Ledger, Sender, Shown, UNREADABLE};
 
 /// Clients that follow tails.
 const FOLLOWERS: u32 = 2;
@@ -61,6 +65,7 @@ pub struct Workload {
     observed: Arc<Observed>,
     history: Mutex<History>,
     book: Mutex<Book>,
+    ledger: Mutex<Ledger>,
     /// Tails of some records only.
     followed: Mutex<Vec<Followed>>,
     ids: AtomicU64,
@@ -79,6 +84,7 @@ impl Workload {
             observed,
             history: Mutex::default(),
             book: Mutex::default(),
+            ledger: Mutex::default(),
             followed: Mutex::default(),
             ids: AtomicU64::new(0),
             ending: AtomicBool::new(false),
@@ -100,6 +106,19 @@ impl Workload {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks what the senders on the stream protocols were told against what the shards hold at the end.
+    pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<Held>>) {
+        // The history reports a shard that could not be read.
+        if content.len() == self.knobs.shards as usize {
+            let violations = self.ledger().check(content.values().flatten().map(|held| held.id));
+            violations.iter().for_each(|violation| self.observed.violation(violation));
+        }
+    }
+
     /// The true time, in nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
         EPOCH + i64::try_from(self.observed.trace.elapsed().as_nanos()).unwrap_or(0)
@@ -107,7 +126,7 @@ impl Workload {
 
     /// Starts every client, each with a random stream of its own. Those that ask in LogQL draw from `asking`, so that the
     /// others do the same without them.
-    pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: Dice, mut bearing: Dice) {
+    pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: Dice, mut bearing: Dice, mut sending: Dice) {
         let mut seeds = Draws::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
             let (workload, draws) = (Arc::clone(self), Draws::new(seeds.draw()));
@@ -126,6 +145,12 @@ impl Workload {
         if let Some(knobs) = self.knobs.burden.clone() {
             let workload = Arc::clone(self);
             self.client("burden".to_owned(), async move { Burdener::new(workload, knobs).run(&mut bearing).await });
+        }
+        if let Some(knobs) = self.knobs.senders {
+            for kind in Kind::ALL {
+                let sender = Sender::new(Arc::clone(self), kind, Dice::new(sending.draw(), kind.name()));
+                self.client(format!("sender {}", kind.name()), sender.run(knobs));
+            }
         }
         if let Some(knobs) = self.knobs.asking.clone() {
             let (mut sifting, mut dice) = asking.split();
@@ -452,8 +477,20 @@ impl Reader {
 #[derive(Deserialize)]
 struct ByOffset<'a> {
     offset: u64,
+    timestamp: i64,
+    tenant: &'a str,
+    #[serde(default)]
+    metadata: Marks,
     #[serde(borrow)]
     line: Cow<'a, str>,
+}
+
+/// The fields that keep a time which a node has replaced.
+#[derive(Default, Deserialize)]
+struct Marks {
+    original_timestamp: Option<String>,
+    /// An unreadable time in a GELF message keeps its own name.
+    timestamp: Option<String>,
 }
 
 fn range() -> String {
@@ -491,7 +528,7 @@ impl Workload {
         loop {
             let uri = format!("/api/v1/shards/{}/records?from={next}&limit=1000&source={source}", shard.0);
             let answer = get(node, &uri).await.filter(|answer| answer.status.is_success())?;
-            let page = self.page(&answer.body, next);
+            let page = self.page(shard, &answer.body, next);
             let end = *end.get_or_insert(answer.end?);
             next += page.len() as u64;
             let ended = page.is_empty() || next >= end;
@@ -503,11 +540,11 @@ impl Workload {
         }
     }
 
-    fn page(&self, body: &[u8], from: u64) -> Vec<(u64, u64, u64)> {
+    fn page(&self, shard: ShardId, body: &[u8], from: u64) -> Vec<(u64, u64, u64)> {
         let text = String::from_utf8_lossy(body);
         let mut records = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
-            let Ok(ByOffset { offset, line }) = serde_json::from_str(line) else {
+            let Ok(ByOffset { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line) else {
                 self.observed.violation(format_args!("offsets: {line:?} is no record"));
                 break;
             };
@@ -515,8 +552,19 @@ impl Workload {
             if offset != expected {
                 self.observed.violation(format_args!("offsets: {offset} came where {expected} was due"));
             }
-            if let Some((id, digest)) = self.judge_line(&line) {
-                records.push((offset, id, digest));
+            if tenant == SINGLE_TENANT {
+                records.extend(self.judge_line(&line).map(|(id, digest)| (offset, id, digest)));
+                continue;
+            }
+            let has_original = metadata.original_timestamp.is_some() || metadata.timestamp.is_some();
+            if metadata.original_timestamp.is_some_and(|original| original != UNREADABLE) {
+                self.observed.saw("time far ahead replaced");
+            }
+            let shown = Shown { shard, offset: Offset(offset), timestamp, line: &line, has_original };
+            match self.ledger().identify(shown) {
+                // The id stands for the line. Replicas must also agree on a time that a node chose.
+                Ok(id) => records.push((offset, id, timestamp.cast_unsigned())),
+                Err(violation) => self.observed.violation(violation),
             }
         }
         records

@@ -145,7 +145,7 @@ impl World {
             }
         }
         let dice = |name| Dice::new(case.seed, name);
-        self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"));
+        self.workload.start(stream(case.seed, "workload"), dice("askers"), dice("bearers"), dice("stream senders"));
         let watching = tokio::spawn(memory::watch(self.nodes.clone(), Arc::clone(&self.observed)));
         let told = Arc::clone(&self.operators.told);
         let pressing = access::press(self.nodes.clone(), Arc::clone(&self.observed), told, dice("limited tenant"));
@@ -161,6 +161,7 @@ impl World {
         for violation in check(&self.workload.history()) {
             self.observed.violation(violation);
         }
+        self.workload.check_senders(&content);
         self.ask(case, &content).await;
         if let Some(left) = memory::left(&self.nodes).await {
             self.observed.violation(format_args!("memory: {left}"));

@@ -14,6 +14,8 @@ mod judge;
 #[cfg(test)]
 mod tests;
 
+use millpond::access::SINGLE_TENANT;
+
 use crate::client::escape;
 use crate::naive::Ask;
 use crate::naive::draw::Drawn;
@@ -90,9 +92,11 @@ impl Question {
     }
 
     /// The headers of the request.
-    pub fn headers(&self) -> &'static [(&'static str, &'static str)] {
-        const CATEGORIZE: &[(&str, &str)] = &[("x-loki-response-encoding-flags", "categorize-labels")];
-        if self.categorized { CATEGORIZE } else { &[] }
+    pub fn headers(&self) -> Vec<(&'static str, &'static str)> {
+        let categorize = self.categorized.then_some(("x-loki-response-encoding-flags", "categorize-labels"));
+        // This question has no selector, and would also find the labels of the senders on the stream protocols.
+        let tenant = matches!(self.what, What::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
+        categorize.into_iter().chain(tenant).collect()
     }
 }
 

@@ -23,8 +23,9 @@ const NAMES: &[&str] = &[];
 const OF_BLOCKS: &[&str] = &[];
 
 /// Of `--fast`: each is found early, and each by another oracle.
-const FAST: [&str; 7] = [
+const FAST: [&str; 8] = [
     "ack-before-sync",
+    "dropped-record-acknowledged",
     "generation-ignored",
     "key-without-part",
     "late-records-passed-over",

@@ -53,6 +53,7 @@ pub(super) fn draw(dice: &mut Dice) -> Knobs {
         merging: None,
         burden: None,
         dialects: Vec::new(),
+        senders: None,
         spoiled_blocks: 0,
     }
 }

@@ -134,11 +134,12 @@ fn in_most_seeds_nodes_come_and_go_in_every_way_that_operators_have() {
         let single = |planned: &Planned| planned.operation == Operation::SetReplication { copies: 1 };
         assert!(!(flips && case.operations.iter().any(single)), "seed {seed}: the damaged copy may be the only one");
     }
-    assert_eq!(seen.len(), 14, "{seen:?}");
+    assert_eq!(seen.len(), 15, "{seen:?}");
     assert!(seen.values().all(|times| *times > 100), "{seen:?}");
     assert!(told > SEEDS && losses > 1_000, "{told} seeds with {losses} losses");
     let keeps_members = |planned: &Planned| {
-        ["replace-store", "create-token", "revoke-token", "limit-tenant"].contains(&kind(&planned.operation).as_str())
+        ["replace-store", "create-token", "revoke-token", "limit-tenant", "limit-streams"]
+            .contains(&kind(&planned.operation).as_str())
     };
     assert!(quiet().all(|case| case.operations.iter().all(keeps_members) || case.upgrades));
 }

@@ -7,7 +7,7 @@ use millpond::id::{Offset, ShardId};
 use super::finding::{Findings, Rule};
 use super::line::{After, By, Line};
 use super::settle::settle;
-use super::{Call, Event, Held, History, Outcome, Question, Request, Selected, Sent, Tail, counts};
+use super::{Call, Event, Held, History, OUTSIDE, Outcome, Question, Request, Selected, Sent, Tail, counts};
 
 pub(super) fn judge(history: &History) -> Vec<String> {
     let mut judge = Judge::new(history);
@@ -67,7 +67,7 @@ impl<'a> Judge<'a> {
             }
         }
         for (id, (shard, position)) in &self.places {
-            if !self.history.sent.contains(id) {
+            if id & OUTSIDE == 0 && !self.history.sent.contains(id) {
                 let told = || format!("{shard} holds id {id} at offset {position}, which nobody sent");
                 self.findings.add(Rule::Stored, told);
             }
@@ -262,9 +262,10 @@ impl<'a> Judge<'a> {
 
     /// The offset of the next record that a tail is to show, from one on.
     fn next_wanted(&self, tail: &Tail, shard: ShardId, from: Offset) -> Offset {
-        let (Some(wanted), Some(line)) = (&tail.wanted, self.lines.get(&shard)) else { return from };
+        let Some(line) = self.lines.get(&shard) else { return from };
+        let is_wanted = |id: u64| tail.wanted.as_ref().map_or(id & OUTSIDE == 0, |wanted| wanted.contains(&id));
         let held = line.records.iter().skip(position(from));
-        let before = held.take_while(|held| !wanted.contains(&held.id)).count() as u64;
+        let before = held.take_while(|held| !is_wanted(held.id)).count() as u64;
         Offset(from.0.saturating_add(before))
     }
 }

@@ -89,7 +89,7 @@ impl Asker {
 
 async fn ask(node: &Node, question: &Question) -> Outcome {
     let asked = Instant::now();
-    let answer = call(node, Method::GET, &question.uri(EPOCH), question.headers(), Bytes::new()).await;
+    let answer = call(node, Method::GET, &question.uri(EPOCH), &question.headers(), Bytes::new()).await;
     match answer {
         None if asked.elapsed() >= PATIENCE => Outcome::Failed("query out of time"),
         None => Outcome::Failed("query unanswered"),

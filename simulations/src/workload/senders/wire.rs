@@ -1,0 +1,106 @@
+//! The bytes that senders write on the stream protocols. They are built here, not by `Dialect`, because a sender chooses its own
+//! chunk ids and cursors, and may write a time that is unreadable.
+
+use millpond::protocol::Framing;
+
+const SECOND: i64 = 1_000_000_000;
+/// What a broken sender writes where a time belongs.
+pub(in crate::workload) const UNREADABLE: &str = "yesterday";
+
+/// The time that a sender gives a record, in nanoseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Time {
+    /// It is stored as it is.
+    Usable(i64),
+    /// It is ahead of every node's clock.
+    FarAhead(i64),
+    /// It is no time at all.
+    Unreadable,
+}
+
+impl Time {
+    fn text(self, write: impl FnOnce(i64) -> String) -> Option<String> {
+        match self {
+            Self::Usable(nanos) | Self::FarAhead(nanos) => Some(write(nanos)),
+            Self::Unreadable => None,
+        }
+    }
+}
+
+/// One record.
+#[derive(Clone, Debug)]
+pub(super) struct Message {
+    /// Its number in the ledger. Equal messages have the same number.
+    pub(super) number: u64,
+    pub(super) time: Time,
+    /// The `service_name` of its stream.
+    pub(super) service: String,
+    pub(super) line: String,
+}
+
+/// One batch. With an `id`, Fluent asks for an acknowledgement of that chunk, and journald derives the cursors of its entries from it.
+pub(super) fn encode(framing: Framing, messages: &[Message], id: Option<u64>) -> Vec<u8> {
+    let each = messages.iter();
+    match framing {
+        Framing::Syslog => each.flat_map(syslog).collect(),
+        Framing::Gelf => each.flat_map(gelf).collect(),
+        Framing::Journal => {
+            each.enumerate().flat_map(|(at, message)| journal(message, id.map(|id| (id, at)))).collect()
+        }
+        Framing::Forward => forward(messages, id),
+    }
+}
+
+/// Fluent's acknowledgement of a chunk.
+pub(super) fn ack(id: u64) -> Vec<u8> {
+    [vec![0x81], text("ack"), text(&chunk(id))].concat()
+}
+
+fn syslog(Message { time, service, line, .. }: &Message) -> Vec<u8> {
+    let time = time.text(|nanos| chrono::DateTime::from_timestamp_nanos(nanos).to_rfc3339());
+    let message = format!("<14>1 {} - {service} - - - {line}", time.as_deref().unwrap_or(UNREADABLE));
+    format!("{} {message}", message.len()).into()
+}
+
+fn gelf(Message { time, service, line, .. }: &Message) -> Vec<u8> {
+    let time = time.text(|nanos| format!("{}.{:09}", nanos / SECOND, nanos % SECOND));
+    let time = time.unwrap_or_else(|| format!("\"{UNREADABLE}\""));
+    let members = format!(r#""version":"1.1","timestamp":{time},"_service_name":"{service}","short_message":"{line}""#);
+    format!("{{{members}}}\0").into()
+}
+
+fn journal(Message { time, service, line, .. }: &Message, cursor: Option<(u64, usize)>) -> Vec<u8> {
+    let cursor = cursor.map(|(id, at)| format!("__CURSOR=s={id:x};i={at:x}\n")).unwrap_or_default();
+    let time = time.text(|nanos| (nanos / 1_000).to_string());
+    let time = time.as_deref().unwrap_or(UNREADABLE);
+    format!("{cursor}__REALTIME_TIMESTAMP={time}\nservice_name={service}\nMESSAGE={line}\n\n").into()
+}
+
+/// A message in Forward mode: `[tag, [[time, record], ..], options]`.
+fn forward(messages: &[Message], id: Option<u64>) -> Vec<u8> {
+    let count = u16::try_from(messages.len()).expect("a few messages");
+    let mut bytes = [&[0x93][..], &text("senders"), &[0xdc], &count.to_be_bytes()].concat();
+    for Message { time, service, line, .. } in messages {
+        let time = match time {
+            Time::Usable(nanos) | Time::FarAhead(nanos) => {
+                [&[0xd7, 0][..], &(((nanos / SECOND) << 32) | (nanos % SECOND)).to_be_bytes()].concat()
+            }
+            Time::Unreadable => text(UNREADABLE),
+        };
+        let record = [vec![0x82], text("service_name"), text(service), text("message"), text(line)].concat();
+        bytes.extend([vec![0x92], time, record].concat());
+    }
+    bytes.extend(id.map_or(vec![0x80], |id| [vec![0x81], text("chunk"), text(&chunk(id))].concat()));
+    bytes
+}
+
+fn chunk(id: u64) -> String {
+    format!("chunk-{id}")
+}
+
+/// A MessagePack string.
+fn text(text: &str) -> Vec<u8> {
+    let length = u8::try_from(text.len()).expect("senders write short texts");
+    let head = if length < 32 { vec![0xa0 | length] } else { vec![0xd9, length] };
+    [&head, text.as_bytes()].concat()
+}
