@@ -123,6 +123,12 @@ async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
         );
         let limits = &world.json(1, "/api/v1/tenants").await["acme"];
         assert_eq!((&limits["rate_bytes"], &limits["streams"]), (&json!(2_000_000), &json!(500)));
+
+        // The limit is for each of the two shards, and applies to that tenant alone.
+        let crowd = streams((0..1_200).map(|at| format!("a{at}")));
+        let refused = world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "acme")], crowd.clone()).await;
+        assert!(refused.status.is_client_error() && refused.text().contains("streams"), "{}", refused.text());
+        assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "other")], crowd).await.status, 204);
     }
 }
 
