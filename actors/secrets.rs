@@ -6,10 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use aws_lc_rs::{digest, rand};
-use millpond::access::TokenHash;
+use millpond::access::{TOKEN_PREFIX, TokenHash};
 
-/// What tokens begin with, so that people and scanners know them.
-const PREFIX: &str = "mpt_";
 /// In the data folder. Its owner alone may read it.
 const ADMIN_KEY: &str = "admin.key";
 const ADMIN_KEY_MODE: u32 = 0o600;
@@ -22,7 +20,7 @@ pub fn token() -> io::Result<String> {
     let mut secret = [0; 32];
     rand::fill(&mut secret).map_err(|_| io::Error::other("the system gives no random numbers"))?;
     let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!("{PREFIX}{digits}"))
+    Ok(format!("{TOKEN_PREFIX}{digits}"))
 }
 
 /// By what a token is known.
@@ -60,7 +58,7 @@ mod tests {
     #[test]
     fn tokens_differ_and_are_known_by_their_hashes() {
         let (one, other) = (token().unwrap(), token().unwrap());
-        assert!(one != other && one.starts_with(PREFIX) && one.len() == 68);
+        assert!(one != other && one.starts_with(TOKEN_PREFIX) && one.len() == 68);
         assert_eq!(hash(&one), hash(&one));
         let known = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(hash("abc").0.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), known);

@@ -26,7 +26,7 @@ use crate::class::Class;
 use crate::id::NodeId;
 use crate::limits;
 
-pub use access::{CertificateGrant, ClaimGrant, Issuer, Signature};
+pub use access::{CertificateGrant, ClaimGrant, ClaimValue, Issuer, Signature};
 pub use listeners::{Listener, ListenerProtocol};
 pub use origin::{Authority, Host, Origin};
 pub use retention::{RetentionFile, RetentionRule, RetentionSettings, Selector};

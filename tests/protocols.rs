@@ -165,9 +165,8 @@ async fn a_node_that_asks_who_sends_stores_nothing_of_strangers() {
     drop(exchange(&forward, &[&record[..], &record].concat()).await);
     let (admin, url) = (world.cluster.nodes[0].data.join("admin.key"), world.url(1));
     let all = wait_until("the audit tells of them", SOON, || async {
-        let all = world
-            .run(&["query", "{service_name=~\".+\"}", "--node", &url, "--token-file", admin.to_str().unwrap()])
-            .await;
+        let (query, admin) = ("{service_name=~\".+\"}", admin.to_str().unwrap());
+        let all = world.run(&["query", query, "--tenant", "audit|fake", "--node", &url, "--token-file", admin]).await;
         if all.contains("no PING") && all.contains("no client certificate") { Ok(all) } else { Err(all) }
     })
     .await;

@@ -223,13 +223,9 @@ impl Dispatch {
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
             let place = self.number();
-            self.lanes.entry(shard).or_default().put(Carried {
-                place,
-                request,
-                part,
-                in_part: false,
-                is_resent: false,
-            });
+            // Only a command that may be stored in part carries the tenant's own limit. Limits exist only at a level that has it.
+            let in_part = part.streams_max.is_some();
+            self.lanes.entry(shard).or_default().put(Carried { place, request, part, in_part, is_resent: false });
         }
         if shards.is_empty() {
             self.answer(request);
@@ -306,7 +302,7 @@ impl Dispatch {
                 let open = self.requests.get_mut(&request)?;
                 open.was_known |= !carried.is_resent;
                 open.beyond.before |= matches!(outcome, Outcome::KnownInPart { .. });
-                None
+                open.failure_if_incomplete()
             }
             Outcome::Gap => {
                 let (open, SubBatch { key, part, .. }) = (self.requests.get(&request)?, &carried.part);
@@ -342,7 +338,7 @@ impl Dispatch {
                 let named = refused.named.iter().flatten().filter_map(|at| Some(&streams.get(*at as usize)?.labels));
                 open.accepted = open.accepted.saturating_sub(refused.rows as usize);
                 open.beyond.add(refused.rows as usize, refused.streams as usize, named);
-                None
+                open.failure_if_incomplete()
             }
             Outcome::Conflict => Some(Verdict::Conflict),
             Outcome::Malformed => {
@@ -464,6 +460,11 @@ impl Dispatch {
 }
 
 impl Request {
+    /// A request that asked for all or nothing fails if a stream is missing, although its other records may be stored.
+    fn failure_if_incomplete(&self) -> Option<Verdict> {
+        (!self.in_part && !self.beyond.is_empty()).then_some(Verdict::TooManyStreams)
+    }
+
     /// Notes that all streams of a part are beyond the tenant's bound. The other parts stand.
     fn refuse_whole(&mut self, batch: &L0) {
         let labels = batch.streams().iter().map(|stream| &stream.labels);

@@ -58,8 +58,6 @@ impl Port {
     /// # Errors
     /// The system's.
     pub fn bind(settings: &Listener) -> io::Result<Self> {
-        // Datagrams have no sender to check later.
-        Identity::anybody().sends_for(settings.tenant.as_deref()).map_err(io::Error::other)?;
         let udp = || {
             let socket = std::net::UdpSocket::bind(settings.address)?;
             socket.set_nonblocking(true)?;
@@ -108,7 +106,7 @@ impl Port {
             (false, None) => drop(stream.peek(&mut first).await?),
         }
         if first[0] == tls::FIRST_BYTE {
-            return Ok(Wire::Tls(Box::new(timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??.into())));
+            return Ok(Wire::Tls(Box::new(timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??)));
         }
         if must { Err(io::Error::other("it does not speak TLS")) } else { Ok(Wire::Plain(stream)) }
     }

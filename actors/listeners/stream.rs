@@ -121,6 +121,7 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
     /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
     async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), Refused> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
+        let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;
         let answer =
             async { if is_complete { say(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, within};
-use crate::access::check_tenant;
+use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
 
 /// What is spoken on a port.
@@ -95,6 +95,7 @@ impl Listener {
                 "`dedup` is only for the protocol \"http\"; other ports store equal messages each time",
             ),
             (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is no name of a tenant"),
+            (self.tenant.as_deref() == Some(AUDIT_TENANT), "only nodes write to the tenant `audit`: name another"),
             (self.labels.len() > limits::LABELS_MAX, "`labels` names more than a stream may have"),
             (
                 self.protocol.is_udp() && (node.asks || node.tls) && !self.insecure,

@@ -30,8 +30,13 @@ fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalRea
     message.take("version");
     let (time, host) = (message.take_time("timestamp", &gather.moment), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
-    let (service, has_invalid_time) = (facility.map(|(_, value)| value.text.clone()), message.has("timestamp"));
-    let mut found = Found { time, has_invalid_time, service, ..message.with_text(text) };
+    let service = facility.map(|(_, value)| value.text.clone());
+    let unread =
+        message.0.iter().find(|(name, _)| name.as_bytes() == b"timestamp").map(|(_, value)| value.text.clone());
+    let mut found = Found { time, service, ..message.with_text(text) };
+    if let Some(written) = unread {
+        found.invalid_time(written);
+    }
     for fields in [&mut found.fields, &mut found.in_text] {
         let has_level = fields.iter().any(|(name, _)| name.as_bytes() == b"level");
         for (name, _) in fields {

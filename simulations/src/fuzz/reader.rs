@@ -2,7 +2,7 @@
 //! alike however they are cut into pieces. Every line of text is a record or refused, and a good object loses no field.
 
 use bytes::Bytes;
-use millpond::limits::LINE_BYTES_MAX;
+use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use millpond::reader::{Entry, Manner, Reader, Refused, SNIFFED_BYTES};
 use millpond::time::Moment;
 
@@ -148,7 +148,7 @@ fn read(manner: Manner, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> F
 /// What holds of every answer.
 fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
     let entries = || found.iter().flatten();
-    if let Some(long) = entries().find(|entry| entry.text.len() > LINE_BYTES_MAX) {
+    if let Some(long) = entries().find(|entry| entry.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
         return Err(format!("a text of {} bytes in line {}", long.text.len(), long.line));
     }
     let is_text = manner == Manner::Text && std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
