@@ -17,7 +17,7 @@ use millpond::protocol::{BodyKind, Encoding, Preset, ProtocolError};
 use serde_json::json;
 
 use crate::env::Env;
-use crate::ingest::{Content, Gate, Verdict};
+use crate::ingest::{Content, Gate, Retries, Verdict};
 use crate::supervision::{Actor, ActorError, Address, Own};
 
 /// What a request did, or why it did nothing, as the answer to it carries it along.
@@ -197,7 +197,7 @@ impl KeeperState {
                 tenant: AUDIT_TENANT.into(),
                 kind: BodyKind::Json,
                 encoding: Encoding::Identity,
-                retries: crate::ingest::Retries::by_key(key),
+                retries: Retries::by_key(key),
                 partial: true,
                 preset: Preset::default(),
             };

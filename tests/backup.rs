@@ -514,7 +514,9 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     as_admin(&new, &["token", "revoke", "reader"]).await;
     as_admin(&new, &restore(&["--tokens"])).await;
     assert!(!secured(&new, &reader, &query).await.0, "a repeated restore does not undo a revocation");
-    for words in [": it begins", "limits are set for acme", "records are stored", "valid again: reader"] {
+    for words in
+        [": it begins", "limits are set for acme", "records are stored", "valid again: reader", "/api/v1/restore"]
+    {
         audited(&new, words).await;
     }
 

@@ -9,6 +9,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
 
 mod harness;
+#[path = "protocols/losses.rs"]
+mod losses;
+#[path = "protocols/rejections.rs"]
+mod rejections;
 
 use std::cell::Cell;
 use std::fmt::Write as _;

@@ -8,6 +8,8 @@
 mod harness;
 #[path = "released/release.rs"]
 mod release;
+#[path = "released/retries.rs"]
+mod retries;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -68,7 +68,8 @@ impl Inbox {
     }
 
     fn is_overflowing(&self) -> bool {
-        let most = if self.has_room() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BUSY_READ_BYTES };
+        // A spooled message is stored in pieces. It must be one that always is, or its retry would have other parts under the same key.
+        let most = if self.has_room() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BATCH_BYTES };
         self.framing == Framing::Forward && self.buffer.len() - self.whole > most
     }
 

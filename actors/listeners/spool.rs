@@ -86,7 +86,7 @@ impl Spooling {
         Ok(self.outline.is_whole())
     }
 
-    /// Stores the whole chunk. Returns its acknowledgement, as [`store`] does.
+    /// Stores the whole chunk. Its disk space is freed afterwards.
     pub(super) async fn store(self, relay: &Relay) -> Result<Stored, Refused> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };

@@ -177,12 +177,29 @@ fn a_character_that_is_none_costs_no_other() {
 }
 
 #[test]
-fn a_line_that_is_too_long_is_refused_alone() {
+fn a_line_that_is_too_long_keeps_its_start_and_costs_no_other() {
     for long in [LINE_BYTES_MAX + 1, 3 << 20] {
         let text = format!("one\n{}\ntwo", "x".repeat(long));
-        let found = read_in(Manner::Any, text.as_bytes(), 1 << 16);
-        assert_eq!(found.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
-        assert_eq!(found[1].as_ref().unwrap_err(), &Refused { line: 2, column: None, why: Why::TooLong });
+        let lengths: Vec<_> =
+            read_in(Manner::Any, text.as_bytes(), 1 << 16).into_iter().map(|read| read.unwrap().text.len()).collect();
+        assert_eq!(lengths, [3, long.min(crate::limits::READ_BYTES_MAX), 3]);
+    }
+}
+
+#[test]
+fn an_object_that_breaks_off_anywhere_costs_no_line_after_it() {
+    let whole = r#"{"msg":"cut","ids":[1,{"a":"b\"c"}],"user":{"id":7},"n":1}"#;
+    for before in ["", "{\n \"msg\": \"first\"\n}\n"] {
+        for end in 1..whole.len() {
+            let text =
+                format!("{before}{}\n{{\"msg\":\"second\"}}\n[INFO] third\n{{\"msg\":\"last\"}}\n", &whole[..end]);
+            let texts: Vec<_> = entries(&text).iter().map(|entry| entry.text.as_str().to_owned()).collect();
+            assert_eq!(
+                texts[usize::from(!before.is_empty())..],
+                [&whole[..end], "second", "[INFO] third", "last"],
+                "{text}"
+            );
+        }
     }
 }
 

@@ -136,8 +136,8 @@ impl Entrance {
         if let Some(error) = pass.ended() {
             return self.refuse(&head, whence, &who, error);
         }
-        // A restore is thousands of requests to an endpoint.
-        if changes && endpoint.is_none() || response.status() == StatusCode::FORBIDDEN {
+        // The batches of a restore are changes too. The audit counts equal outcomes, so they make few records.
+        if changes || response.status() == StatusCode::FORBIDDEN {
             self.audit.answered(asked(&head, whence, &who), &response);
         }
         response

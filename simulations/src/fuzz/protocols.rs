@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use millpond::protocol::{
-    Acceptance, BodyKind, Encoding, Framer, Framing, GelfDatagrams, Preset, decode, forward, inflate, syslog,
+    Acceptance, BodyKind, Chunk, Encoding, Framer, Framing, GelfDatagrams, Outline, Preset, decode, forward, inflate,
+    syslog,
 };
 use millpond_actors::client::dialect::{Dialect, Sample};
 
@@ -129,9 +130,32 @@ fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String
         Framing::Forward => {
             for start in [0].into_iter().chain(whole.0).take(8) {
                 drop((forward::handling(&body[start..]), forward::Ping::read(&body.slice(start..))));
+                as_chunk(pen, &body.slice(start..))?;
             }
         }
         Framing::Journal => {}
+    }
+    Ok(())
+}
+
+/// A Fluent message ends where its framer says, however it arrives, and its pieces can be decoded.
+fn as_chunk(pen: &mut Pen, stream: &Bytes) -> Result<(), String> {
+    let (mut outline, mut at, mut come, step) = (Outline::default(), 0, 0, 1 + pen.below(40));
+    while !outline.is_whole() && come < stream.len() {
+        come = stream.len().min(come + step);
+        let Ok(consumed) = outline.feed(&stream[at..come]) else { return Ok(()) };
+        at += consumed;
+    }
+    let framed = Framer::new(Framing::Forward).next(stream).ok().flatten();
+    if outline.is_whole().then_some(at) != framed {
+        return Err(format!("its outline ends at {at}, and its frame at {framed:?}"));
+    }
+    let source = |range: std::ops::Range<u64>| -> Box<dyn std::io::Read + Send> {
+        Box::new(std::io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
+    };
+    let Ok(mut chunk) = Chunk::open(&outline, &source) else { return Ok(()) };
+    while let Ok(Some((piece, _))) = chunk.next_piece() {
+        push::read(BodyKind::Forward, &piece, &ACCEPTANCE, &Preset::default())?;
     }
     Ok(())
 }
@@ -184,5 +208,5 @@ pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mu
         as_stream(pen, framing, &body)?;
     }
     let labels = if pen.one_in(3) { vec!["a".to_owned(), "k.a".to_owned()] } else { Vec::new() };
-    push::read(kind, &body, &ACCEPTANCE, &Preset { labels, ..Preset::default() })
+    push::read(kind, &body, &ACCEPTANCE, &Preset { labels, lenient: pen.one_in(2), ..Preset::default() })
 }

@@ -44,7 +44,7 @@ fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() 
         let (body, acceptance) =
             ("<14>1 1970-01-01T06:00:00Z - - - - - text".into(), Acceptance { now: 0, latest, oldest: None });
         let intake = crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default()).unwrap();
-        (intake.streams[0].records[0].timestamp, intake.decisions != 0)
+        (intake.streams[0].records[0].timestamp, intake.refusals.repairs.len() == 1)
     };
     assert_eq!([read(6 * HOUR), read(0)], [(6 * HOUR, false), (0, true)]);
 }
@@ -62,11 +62,10 @@ fn documents_before_and_behind_an_odd_item_are_taken_once() {
 
 /// Input 651334 of the fuzz target `forward` overflowed the stack.
 #[test]
-fn fluent_records_that_nest_without_end_are_refused_also_in_their_keys() {
+fn fluent_records_that_nest_without_end_are_kept_as_text_also_in_their_keys() {
     for (open, close) in [(&b"\x81"[..], &b"\x01"[..]), (b"\x81\x01", b""), (b"\x81\x91", b"\x01")] {
         let body = [&b"\x93\xa1t\x00"[..], &open.repeat(100_000), b"\x01", &close.repeat(100_000)].concat();
-        let intake = decode(BodyKind::Forward, body).unwrap();
-        assert_eq!((intake.accepted, intake.refusals.total()), (0, 1));
+        assert!(has(&only(BodyKind::Forward, body).1, "unreadable", "an entry must be a time and a map"));
     }
 }
 
@@ -101,7 +100,7 @@ fn a_small_body_that_would_become_a_large_one_is_refused() {
         Verdict::TooLarge
     );
     let nested = [&b"\x93\xa1t\x01\x81\xa1k"[..], &[0x91; 100_000], b"\x01"].concat();
-    assert_eq!(decode(BodyKind::Forward, nested).unwrap().refusals.total(), 1);
+    assert!(only(BodyKind::Forward, nested).1.line.len() <= LINE_BYTES_MAX);
 }
 
 #[test]
