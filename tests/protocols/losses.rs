@@ -8,7 +8,7 @@ use millpond_actors::client::dialect::{Dialect, Sample};
 use millpond_actors::client::ports::exchange;
 use serde_json::{Value, json};
 
-use super::harness::{World, metric, now};
+use super::harness::{MILLPOND, SOON, World, metric, now, wait_until};
 use super::{Forward, Syslog, listening};
 
 async fn count(world: &World, selector: &str) -> u64 {
@@ -41,6 +41,12 @@ async fn send_keeps_equal_lines_cut_json_and_many_labels() {
     }
     assert_eq!(count(&world, r#"{service_name="storm"}"#).await, 80_000);
     assert_eq!(count(&world, r#"{service_name="untimed"}"#).await, 2);
+    let ping = world.folder.path().join("ping.log");
+    std::fs::write(&ping, storm.lines().next().unwrap()).unwrap();
+    for _ in 0..2 {
+        world.run(&["send", "--no-dedup", ping.to_str().unwrap(), "--node", &world.url(1)]).await;
+    }
+    assert_eq!(count(&world, r#"{service_name="ping"}"#).await, 2);
 
     send(&world, "cut.json", "{\"msg\":\"cut\",\"user\":7,\n{\"msg\":\"second\"}\n{\"msg\":\"third\"}\n").await;
     assert_eq!(world.query(1, r#"{service_name="cut"}"#).await, ["{\"msg\":\"cut\",\"user\":7,", "second", "third"]);
@@ -137,6 +143,28 @@ async fn an_excess_stream_costs_no_other_record_and_a_fluent_retry_adds_only_wha
     let body = millpond_actors::client::http::encode([&push, &known]);
     let answer = world.post(1, "/loki/api/v1/push", "application/x-protobuf", body).await;
     assert!(answer.status == 400 && answer.text().starts_with("1 records stored, 4 records"), "{}", answer.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followed_file_waits_at_the_stream_limit_and_loses_nothing() {
+    let (mut world, _) = listening(1, "", &[]);
+    world.start_all().await;
+    let (url, file) = (world.url(1), world.folder.path().join("app.json"));
+    world.run(&["tenant", "set", "fake", "--streams", "1", "--node", &url]).await;
+    std::fs::write(&file, "{\"service\":\"a\",\"msg\":\"one\"}\n{\"service\":\"b\",\"msg\":\"two\"}\n").unwrap();
+    let mut follow = tokio::process::Command::new(MILLPOND);
+    follow.args(["send", "--follow", "--node", &url, "--state"]).arg(world.folder.path().join("state")).arg(file);
+    let _following = follow.stderr(std::process::Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let stored = async |lines: &[&str]| {
+        wait_until("the lines are stored", SOON, || async {
+            let found = world.leader_lines(1, 0).await;
+            if found == lines { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    };
+    stored(&["one"]).await;
+    world.run(&["tenant", "clear", "fake", "--node", &url]).await;
+    stored(&["one", "two"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

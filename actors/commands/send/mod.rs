@@ -9,6 +9,7 @@ mod key;
 mod place;
 
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,12 +22,12 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::client::http::{PushError, Pusher};
+use millpond_actors::client::http::{Acknowledged, PushError, Pusher};
 use millpond_actors::client::input::{self, Format};
 use millpond_actors::moment;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::batch::{Batch, Batcher, News};
 use self::follow::Follower;
@@ -42,6 +43,8 @@ const PIECES_AHEAD_MAX: usize = 4;
 const QUIET_FOR: Duration = Duration::from_secs(3);
 /// Time for one attempt; a node answers 504 before.
 const ATTEMPT: Duration = Duration::from_secs(15);
+/// With `--follow`, the wait before a batch is sent again that had a stream beyond the tenant's limit.
+const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// Send log lines from files or standard input
 #[derive(ClapArgs, Debug)]
@@ -58,9 +61,11 @@ brings is its time, and the time of sending where it brings none. Of a JSON obje
 become labels, and all but its time and its message become fields. Fields that do not fit move into the line. A line that is too long
 is stored cut, with the field `truncated`. A time that lies ahead becomes the time of arrival, and stays in `original_timestamp`.
 
-A file whose records have times is stored once, however often it is sent within a day. Records without times are stored each time.
+If every record has a time, the same input is stored once however often it is sent within a day; --no-dedup turns that off. A batch of
+about 1 MiB is stored again if it has changed, as the last one of a file that grew, or if one of its records has no time.
 
 --follow keeps in a small file how far each file is stored, so a restart goes on there. Deleting that file sends everything again.
+If a stream is beyond the tenant's limit, it waits until there is room.
 
 Exit codes: 0 everything is stored on a majority; 1 something was refused, cut or not confirmed; 2 wrong usage.")]
 pub(crate) struct Args {
@@ -78,6 +83,9 @@ pub(crate) struct Args {
     /// Where --follow keeps how far files are stored [default: in the user's home, or where systemd says]
     #[arg(long, value_name = "FOLDER", requires = "follow")]
     state: Option<PathBuf>,
+    /// Store the input even if the same input was stored before, for programs that log equal lines within a second
+    #[arg(long)]
+    no_dedup: bool,
     /// How long a batch is tried before it is given up; with --follow a node that is away is waited for
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = moment::parse_duration)]
     patience: Duration,
@@ -122,6 +130,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     pusher.is_lenient = true;
     let mut summary = Summary::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // Sets the keys of this run apart from those of every other.
+    let run = if args.no_dedup { format!("-{:016x}", RandomState::new().hash_one(())) } else { String::new() };
     let interrupted = loop {
         let heard = tokio::select! {
             heard = news.recv() => heard,
@@ -130,7 +140,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         let batch = match heard {
             None => break false,
-            Some(News::Batch(batch)) => batch,
+            Some(News::Batch(batch)) => Batch { key: batch.key + &run, ..batch },
             Some(News::Said(said)) => {
                 bar.suspend(|| eprintln!("{said}"));
                 continue;
@@ -143,6 +153,8 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         tokio::select! {
             sent = send(&mut pusher, batch, &mut summary, &bar) => sent?,
+            // SIGTERM lets a batch finish, unless that has to wait.
+            () = async { sleep(QUIET_FOR).await; terminate.recv().await; } => break true,
             _ = interrupt.recv() => {
                 bar.suspend(|| eprintln!("interrupted: the batch that was on its way may be stored or not"));
                 break true;
@@ -173,10 +185,11 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     news
 }
 
-async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
+/// Sends a batch until a node answers, and says so if that takes long.
+async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<Acknowledged, PushError> {
     let patience = pusher.patience;
     let mut pushing = std::pin::pin!(pusher.push_as(Some(&batch.key), &batch.body));
-    let pushed = match timeout(QUIET_FOR, &mut pushing).await {
+    match timeout(QUIET_FOR, &mut pushing).await {
         Ok(pushed) => pushed,
         Err(_) => {
             let until = match patience {
@@ -187,7 +200,25 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
             bar.suspend(|| eprintln!("not stored within {waited} s, tried again and again {until}"));
             pushing.await
         }
-    };
+    }
+}
+
+/// The node's response, if it refused records for their streams.
+fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
+    let Err(PushError::Refused { text, .. }) = pushed else { return None };
+    text.contains("new streams refused").then_some(text)
+}
+
+async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
+    let mut pushed = push(pusher, &batch, bar).await;
+    // The saved position must not move past records that can still be stored. A retry adds only the streams that were refused.
+    if let Some(text) = excess_streams(&pushed).filter(|_| batch.reached.is_some()) {
+        bar.suspend(|| eprintln!("{text}\nwaiting until the tenant has room for these streams"));
+        while excess_streams(&pushed).is_some() {
+            sleep(STREAM_LIMIT_WAIT).await;
+            pushed = push(pusher, &batch, bar).await;
+        }
+    }
     match pushed {
         Ok(acknowledged) => {
             summary.records += batch.records;
