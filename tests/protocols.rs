@@ -126,6 +126,8 @@ async fn play(world: &World, ports: &Ports, scene: &str) {
 async fn every_request_gets_its_golden_answer_and_leaves_its_golden_records() {
     let (mut world, ports) = listening(1, "", &STREAMS);
     world.start_all().await;
+    // Partial successes need a tenant whose records are refused.
+    world.run(&["tenant", "set", "full", "--streams", "0", "--node", &world.url(1)]).await;
     play(&world, &ports, "").await;
     world.run(&["tenant", "set", "slow", "--rate", "10B", "--node", &world.url(1)]).await;
     wait_until("the tenant is past its rate", SOON, || async {

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 type Counters<const N: usize> = Family<[(&'static str, &'static str); N], Counter>;
+/// A protocol and a reason.
+type Cause = (&'static str, &'static str);
 
 /// The records that a node has refused for one reason since it started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +35,8 @@ pub struct IngestMetrics {
     repaired: Counters<2>,
     equal_bodies: Counters<1>,
     spooled_bytes: Counter,
-    /// By protocol and reason: how many were refused, and when the last one was.
-    latest: Mutex<BTreeMap<(&'static str, &'static str), (u64, Instant)>>,
+    /// How many records were refused, and when the last one was.
+    latest: Mutex<BTreeMap<Cause, (u64, Instant)>>,
 }
 
 impl IngestMetrics {
@@ -61,10 +63,10 @@ impl IngestMetrics {
         }
         self.discarded.get_or_create(&[("reason", reason)]).inc_by(records);
         let labels = [("protocol", protocol), ("reason", reason)];
-        let before = self.refused.get_or_create(&labels).inc_by(records);
+        self.refused.get_or_create(&labels).inc_by(records);
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         let (total, at) = latest.entry((protocol, reason)).or_insert((0, Instant::now()));
-        (*total, *at) = ((before + records).max(*total), Instant::now());
+        (*total, *at) = (*total + records, Instant::now());
     }
 
     /// Records were changed so that they could be stored.
@@ -85,7 +87,7 @@ impl IngestMetrics {
     /// All refusals since the node started.
     pub fn refusals(&self) -> Vec<RefusedReport> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
-        let report = |(&(protocol, reason), &(records, at)): (&(&str, &str), &(u64, Instant))| RefusedReport {
+        let report = |(&(protocol, reason), &(records, at)): (&Cause, &(u64, Instant))| RefusedReport {
             protocol: protocol.to_owned(),
             reason: reason.to_owned(),
             records,

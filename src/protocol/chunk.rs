@@ -57,12 +57,12 @@ impl Outline {
             if self.bytes_left == 0 {
                 let Some((token, next)) = head(bytes, at) else { break };
                 self.bytes_left = next - at;
-                match token {
-                    _ if !self.ends.is_empty() => {
-                        self.values_left = (self.values_left - 1).saturating_add(token.inner())
-                    }
-                    Token::List(items @ 2..=4) => self.items = items,
-                    _ => return Err(damaged("a message must be an array of a tag, entries and options")),
+                if !self.ends.is_empty() {
+                    self.values_left = (self.values_left - 1).saturating_add(token.inner());
+                } else if let Token::List(items @ 2..=4) = token {
+                    self.items = items;
+                } else {
+                    return Err(damaged("a message must be an array of a tag, entries and options"));
                 }
             }
             let taken = self.bytes_left.min(bytes.len() - at);
@@ -166,16 +166,18 @@ impl Chunk {
                 return self.pass(HEAD_BYTES_MAX, Some(piece));
             };
             values_left = (values_left - 1).saturating_add(token.inner());
-            match token {
-                _ if piece.len() > end => self.pass(length, None)?,
-                Token::Bytes(data) | Token::Extension(data) if data.len() > STRING_BYTES_MAX => {
-                    piece.push(BIN_32);
-                    piece.extend((STRING_BYTES_MAX as u32).to_be_bytes());
-                    self.pass(data.start, None)?;
-                    self.pass(STRING_BYTES_MAX, Some(piece))?;
-                    self.pass(data.len() - STRING_BYTES_MAX, None)?;
-                }
-                _ => self.pass(length, Some(piece))?,
+            if piece.len() > end {
+                self.pass(length, None)?;
+            } else if let Token::Bytes(data) | Token::Extension(data) = token
+                && data.len() > STRING_BYTES_MAX
+            {
+                piece.push(BIN_32);
+                piece.extend((STRING_BYTES_MAX as u32).to_be_bytes());
+                self.pass(data.start, None)?;
+                self.pass(STRING_BYTES_MAX, Some(piece))?;
+                self.pass(data.len() - STRING_BYTES_MAX, None)?;
+            } else {
+                self.pass(length, Some(piece))?;
             }
         }
         Ok(())

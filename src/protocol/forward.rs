@@ -159,9 +159,11 @@ fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<Found> {
     }
     // Zero stands for no time.
     let own = time.filter(|time| *time != 0);
-    let mut found = match cursor.peek()? {
-        Token::Map(_) => cursor.members(&mut record).map(|()| record.found(own, moment))?,
-        _ => Found { time: own, ..Found::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY) },
+    let mut found = if let Token::Map(_) = cursor.peek()? {
+        cursor.members(&mut record)?;
+        record.found(own, moment)
+    } else {
+        Found { time: own, ..Found::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY) }
     };
     if time.is_none() {
         found.invalid_time(written.any(1)?.map(|any| any.text).unwrap_or_default());

@@ -63,8 +63,8 @@ async fn an_equal_body_is_a_retry_and_is_counted_unless_that_rule_is_turned_off(
     world.start_all().await;
     let (own, other) = (world.url(1), format!("http://{}", ports.address(Http, 1)));
     let body = Dialect::Splunk.encode(&samples(&["equal"], "same"));
-    let cases: [(&str, &str, &[(&str, &str)], u64); 6] = [
-        (&own, "", &[], 1),
+    let cases = [
+        (&own, "", &[][..], 1),
         (&own, "", &[], 1),
         (&own, "?dedup=false", &[], 2),
         (&own, "", &[("x-millpond-dedup", "false")], 3),

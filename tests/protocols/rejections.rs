@@ -68,6 +68,10 @@ async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>)
             let url = world.url(1) + path;
             let answer =
                 world.client.request(Method::POST, &url, &[("content-type", media)], encoded(dialect)).await.unwrap();
+            if dialect == Dialect::Journald {
+                // The uploader goes by the status alone.
+                return !answer.status.is_success();
+            }
             // OTLP's partial success has this text, and a bulk response has the flag.
             !answer.status.is_success()
                 || ["refused", r#""errors":true"#].iter().any(|sign| answer.text().contains(sign))

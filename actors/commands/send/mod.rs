@@ -304,7 +304,8 @@ fn read_file(file: &Path, format: Format, batcher: &mut Batcher) -> io::Result<b
     });
     let (mut reader, mut consumed) = (format.reader(now()), 0);
     // A file must be cut into the same batches each time, or a second run would store it again. So only a pipe has a deadline.
-    let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file()) && file.as_os_str() != "-";
+    let source = if file.as_os_str() == "-" { Path::new("/dev/stdin") } else { file };
+    let is_file = source.metadata().is_ok_and(|metadata| metadata.is_file());
     let patience = |batcher: &Batcher| batcher.patience().filter(|_| !is_file);
     loop {
         let piece = match patience(batcher) {

@@ -156,7 +156,9 @@ mod tests {
     /// The paths that sources give a router.
     fn served() -> BTreeSet<String> {
         let actors = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let http = fs::read_dir(actors.join("listeners/http")).unwrap().map(|entry| entry.unwrap().path());
+        let entries =
+            |directory: &Path| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
+        let http = entries(&actors.join("listeners/http")).flat_map(|path| entries(&path).chain([path.clone()]));
         let texts = http
             .filter(|path| path.is_file())
             .chain([actors.join("boot.rs")])
