@@ -138,7 +138,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     progress.limits = true;
     store.note(&progress).await?;
     if progress.finished {
-        say!("the records of backup {} were restored into this cluster before", manifest.id)?;
+        let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
+        let rest = if has_tokens_left { "only its tokens are left" } else { "there is nothing to do" };
+        say!("backup {} was restored into this cluster before; {rest}", manifest.id)?;
     } else {
         progress = restore_records(&store, &target, &manifest, progress).await?;
     }
