@@ -1,6 +1,6 @@
 //! Certificate revocation lists (RFC 5280), and verifiers that refuse what the lists name.
 //!
-//! The lists are in the file of the authorities, and are trusted as that file is: whoever can edit it can also add an authority. So their
+//! The lists are in the file of the authorities, and are trusted as that file is: a user who can edit it can also add an authority. So their
 //! signatures are not checked, and a list stays in force after its `nextUpdate`. The library's own check is not used because it consults
 //! only the first list of an issuer's name, and two authorities may share a name while one replaces the other.
 

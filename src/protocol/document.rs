@@ -142,9 +142,9 @@ impl Document {
         self.take(wanted).map(|value| value.text)
     }
 
-    /// Whether it has a member of this name.
-    pub(super) fn has(&self, wanted: &str) -> bool {
-        self.position(wanted).is_some()
+    /// The value of a member, as text.
+    pub(super) fn get(&self, wanted: &str) -> Option<&Text> {
+        Some(&self.0[self.position(wanted)?].1.text)
     }
 
     /// Takes a time away. One that is not understood stays.

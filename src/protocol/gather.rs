@@ -144,7 +144,8 @@ impl<'a> Gather<'a> {
         Self {
             preset,
             moment: preset.zone.map_or(utc, |zone| Moment { zone: zone.0, ..utc }),
-            judge: Judge::new(acceptance, true),
+            // Times are replaced in `Gather::judge`, before the fields are fitted to the limits.
+            judge: Judge::new(acceptance, false),
             streams: Streams::default(),
             promoted: preset.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect(),
             keyed: Vec::new(),

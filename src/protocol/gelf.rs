@@ -24,15 +24,14 @@ use crate::record::Text;
 const CHUNK_OVERHEAD: usize = 512;
 
 fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
-    let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.has(name));
+    let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
     // Without its text the whole message is the line.
     let text = text.or(gather.preset.lenient.then_some("message")).ok_or(RefusalReason::Missing("short_message"))?;
     message.take("version");
     let (time, host) = (message.take_time("timestamp", &gather.moment), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
     let service = facility.map(|(_, value)| value.text.clone());
-    let unread =
-        message.0.iter().find(|(name, _)| name.as_bytes() == b"timestamp").map(|(_, value)| value.text.clone());
+    let unread = message.get("timestamp").cloned();
     let mut found = Found { time, service, ..message.with_text(text) };
     if let Some(written) = unread {
         found.invalid_time(written);

@@ -39,7 +39,7 @@ fn event(mut envelope: Document, gather: &Gather<'_>) -> Result<Found, RefusalRe
         Some(document) => document.found(time, &gather.moment),
         None => Found { time, text: event.text, ..Found::default() },
     };
-    found.has_invalid_time |= envelope.has("time");
+    found.has_invalid_time |= envelope.get("time").is_some();
     Ok(enveloped(found, envelope, gather.preset))
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Need {
     Metrics,
     /// Whoever says who he is.
     Name,
-    /// Who has this role. Except for reading its state, operating or administering the cluster needs access to all of it.
+    /// This role. To change the cluster, a client also needs access to all tenants and streams.
     Role(Role),
     /// An admin, who may be restricted. The route authorizes each token or tenant that it touches.
     AnyAdmin,

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::time::{days_in, days_since_epoch};
+use crate::time::{civil_from_days, days_in, days_since_epoch};
 
 const DAY: i64 = 86_400;
 const MONTHS: [&str; 12] = [
@@ -188,15 +188,7 @@ impl Time {
     fn civil(&self) -> Civil {
         let local = self.seconds.saturating_add(self.offset);
         let days = local.div_euclid(DAY);
-        // Years begin in March, so that the leap day is the last one.
-        let shifted = days + 719_468;
-        let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-        let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let day_of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month + 2) / 5 + 1;
-        let month = if month < 10 { month + 3 } else { month - 9 };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
+        let (year, month, day) = civil_from_days(days);
         Civil {
             year,
             month,
