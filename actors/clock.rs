@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use chrono::offset::LocalResult;
-use chrono::{DateTime, Local, TimeZone as _};
+use jiff::tz::TimeZone;
+use millpond::time::Zone;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {
@@ -11,11 +11,7 @@ pub trait Clock: Send + Sync + fmt::Debug {
     fn now(&self) -> i64;
 }
 
-/// Seconds east of Greenwich where a clock of this machine shows so many seconds since 1970.
-pub fn local_zone(wall: i64) -> i64 {
-    let Some(wall) = DateTime::from_timestamp(wall, 0) else { return 0 };
-    match Local.from_local_datetime(&wall.naive_utc()) {
-        LocalResult::Single(time) | LocalResult::Ambiguous(time, _) => time.offset().local_minus_utc().into(),
-        LocalResult::None => 0,
-    }
+/// The time zone of this machine; UTC if it has none.
+pub fn local_zone() -> Zone {
+    TimeZone::try_system().map_or(Zone::UTC, Zone::from)
 }

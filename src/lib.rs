@@ -6,7 +6,8 @@
 //!
 //! [`id`], [`time`], [`limits`] and [`memory`] name things and bound them; [`versioned`] is how values travel; [`label`], [`matcher`]
 //! and [`record`] are what users send and ask for; [`access`] says who may do what; [`reader`] tells files
-//! apart, and [`protocol`] turns bodies into records; [`placement`], [`routing`] and [`cluster`] say where records live; [`link`] is how
+//! apart, [`protocol`] decodes bodies, and [`normalize`] makes records of what both extract;
+//! [`placement`], [`routing`] and [`cluster`] say where records live; [`link`] is how
 //! nodes talk; [`entry`] and [`consensus`] agree on an order; [`storage`] and [`block`] keep it, [`transfer`] copies it;
 //! [`shard`] applies it; [`merging`] says which of its segments become one; [`retention`] ends it; [`query`] finds what is left;
 //! [`backup`] keeps it elsewhere; [`config`] is what an operator may choose.
@@ -36,8 +37,10 @@ pub mod class;
 pub mod cluster;
 pub mod config;
 pub mod consensus;
+mod encoding;
 pub mod entry;
 pub mod id;
+mod json;
 pub mod label;
 pub mod limits;
 pub mod link;
@@ -46,6 +49,7 @@ pub mod memory;
 pub mod merging;
 #[cfg(debug_assertions)]
 pub mod mutant;
+pub mod normalize;
 pub mod placement;
 pub mod protocol;
 pub mod query;

@@ -174,6 +174,18 @@ pub fn split(
     }
 }
 
+/// Whether a request may be cut into several parts for one shard, here or by an earlier release. Where the cuts fall then depends on the
+/// length of each `detected_level`, and releases detect levels differently.
+pub fn may_be_cut(streams: &[StreamRecords], bytes_max: usize) -> bool {
+    /// `critical` against `info`.
+    const LEVEL_DIFFERENCE: usize = 4;
+    let of_stream = |StreamRecords { labels, records }: &StreamRecords| {
+        let of_records: usize = records.iter().map(|record| cost(record) + LEVEL_DIFFERENCE).sum();
+        labels.raw_bytes() + FIELD_BYTES * labels.len() + of_records
+    };
+    streams.iter().map(of_stream).sum::<usize>() > bytes_max
+}
+
 /// Gives each part a shard that depends on the key and its number alone.
 fn deal(parts: Vec<Vec<StreamRecords>>, key: Key, shards: u32, strategy: Strategy) -> Vec<RequestPart> {
     let bytes = key.0.to_le_bytes();

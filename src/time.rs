@@ -1,9 +1,13 @@
 //! Times as people and programs write them: RFC 3339 here, all other spellings in `spelled`. It has no clock.
 
+mod reading;
 mod spelled;
+mod zone;
 
+pub use reading::{DateEvidence, DateOrder, Time};
 pub(crate) use spelled::MONTHS;
 pub use spelled::Moment;
+pub use zone::Zone;
 
 const NANOS: i64 = 1_000_000_000;
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use jiff::Timestamp;
+use jiff::tz::Offset;
 use millpond::protocol::BodyKind;
 use prost::encoding::{self as proto, WireType};
 use serde_json::{Value, json};
@@ -51,7 +53,8 @@ impl Sample<'_> {
     }
 
     fn rfc3339(&self) -> String {
-        chrono::DateTime::from_timestamp_nanos(self.time).to_rfc3339()
+        let time = Timestamp::from_nanosecond(self.time.into()).expect("every i64 is in range");
+        time.display_with_offset(Offset::UTC).to_string()
     }
 
     /// Its fields as further members of an object.

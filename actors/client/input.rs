@@ -3,14 +3,16 @@
 //!
 //! It does not know where the lines go.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use millpond::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
-use millpond::protocol::{Repair, fit};
-use millpond::reader::{Entry, Manner, Reader, sniff};
+use millpond::normalize::{Normalizer, RawRecord, Repair, Source, fit};
+use millpond::reader::{Entry, FileOptions, Manner, Reader, sniff};
 use millpond::record::Text;
 use millpond::time::Moment;
 
@@ -35,69 +37,70 @@ pub struct Line {
 /// How the bytes of an input are read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// What it looks like: JSON, syslog, what container runtimes write, or text.
+    /// What it looks like: JSON, CSV, syslog, what container runtimes write, or text.
     #[default]
     Auto,
-    /// Every line is text.
+    /// Every line is a record of text.
     Plain,
     /// Every record is a JSON object; anything else is refused.
     Ndjson,
+    /// A table with a header, separated by commas, semicolons, tabs or bars.
+    Csv,
 }
 
 impl Format {
-    /// A reader of this format at the start of an input. `now` in nanoseconds since the Unix epoch.
-    pub fn reader(self, now: i64) -> Reader {
-        let manner = match self {
-            Self::Auto => Manner::Any,
+    /// What the reader takes a record for.
+    pub fn manner(self) -> Manner {
+        match self {
+            Self::Auto | Self::Csv => Manner::Any,
             Self::Plain => Manner::Text,
             Self::Ndjson => Manner::Json,
-        };
-        Reader::new(manner, Moment { now, zone: local_zone })
+        }
     }
 }
 
+/// A reader with the defaults of `millpond send`. `now` is in nanoseconds since the Unix epoch.
+pub fn default_reader(now: i64) -> Reader {
+    Reader::of_file(Manner::Any, Moment { now, zone: local_zone() }, FileOptions::default())
+}
+
 impl Line {
-    /// A record as a line that a node accepts, and whether something of it was cut for that. At most `room` of its labels stay labels,
-    /// and the others become fields.
-    pub fn of(entry: Entry, room: usize) -> (Self, bool) {
-        let Entry { time, mut text, mut labels, fields, .. } = entry;
-        let own = labels.len();
-        let mut metadata = Vec::with_capacity(fields.len());
-        // The fields `service`, `service_name`, `host` and `level` become labels, where they are words.
-        for (name, value) in fields {
-            let is_word = || value.as_str().parse::<f64>().is_err() && !value.as_bytes().starts_with(b"{");
-            match name.as_str() {
-                "service" | "service_name" if is_word() => labels.push((Text::from_static("service_name"), value)),
-                "host" | "level" if is_word() => labels.push((name, value)),
-                _ => metadata.push((name, value)),
-            }
-        }
-        // `service_name` and `host` replace a label that every line has, so they take no room.
-        let is_free = |name: &Text| matches!(name.as_str(), "service_name" | "host");
-        let mut room = room.saturating_sub(labels[own..].iter().filter(|(name, _)| !is_free(name)).count());
-        let mut at = 0;
-        metadata.extend(labels.extract_if(.., |(name, value)| {
-            at += 1;
+    /// A normalized record as a line that a node accepts, and whether something of it was cut for that. `given` are the labels that
+    /// the caller adds. The record's own labels become fields if they lose against those, or if there is no room for them.
+    pub fn of(record: RawRecord, given: &[(String, String)]) -> (Self, bool) {
+        let level = record.level_field();
+        let RawRecord { time, mut text, mut labels, fields: mut metadata, service, .. } = record;
+        labels.extend(service.map(|service| (Text::from_static("service_name"), service)));
+        // Every line has these two labels anyway.
+        let mut names: BTreeSet<&[u8]> = [&b"service_name"[..], b"host"].into();
+        names.extend(given.iter().map(|(name, _)| name.as_bytes()));
+        let mut room = LABELS_MAX.saturating_sub(names.len());
+        labels.retain(|label @ (name, value)| {
+            let winner = given.iter().find(|(given, _)| given.as_bytes() == name.as_bytes());
             let is_valid = (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()) && value.len() <= LABEL_VALUE_BYTES_MAX;
-            let takes_room = is_valid && at <= own && !is_free(name) && !value.is_empty();
-            let stays = is_valid && (!takes_room || room > 0);
+            let takes_room = !names.contains(name.as_bytes()) && !value.is_empty();
+            let stays = winner.is_none() && is_valid && (!takes_room || room > 0);
             room -= usize::from(takes_room && stays);
-            !stays
-        }));
+            if !stays && winner.is_none_or(|(_, winner)| winner.as_bytes() != value.as_bytes()) {
+                metadata.push(label.clone());
+            }
+            stays
+        });
+        metadata.extend(level);
         let is_cut = fit(&mut text, &mut metadata) == Some(Repair::Truncated);
         let owned = |pairs: Vec<(Text, Text)>| {
             pairs.into_iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned())).collect()
         };
-        (
-            Self { labels: owned(labels), timestamp: time, text: text.as_str().to_owned(), metadata: owned(metadata) },
-            is_cut,
-        )
+        let (labels, text, metadata) = (owned(labels), text.as_str().to_owned(), owned(metadata));
+        (Self { labels, timestamp: time.nanos(), text, metadata }, is_cut)
     }
 }
 
 impl From<Entry> for Line {
-    fn from(entry: Entry) -> Self {
-        Self::of(entry, LABELS_MAX - 2).0
+    /// For samples: it knows nothing of the file that the record comes from.
+    fn from(Entry { mut record, .. }: Entry) -> Self {
+        Normalizer::new(Moment::utc(i64::MAX), Source { is_file: true, ..Source::default() }).normalize(&mut record);
+        Self::of(record, &[]).0
     }
 }
 
@@ -154,7 +157,7 @@ pub fn piece(from: &mut dyn BufRead) -> io::Result<Bytes> {
 /// # Errors
 /// Where reading fails.
 pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
-    let (mut from, mut reader) = (open(path)?, Format::Auto.reader(0));
+    let (mut from, mut reader) = (open(path)?, default_reader(Timestamp::now().as_second() * 1_000_000_000));
     let (mut lines, mut bytes) = (Vec::new(), 0);
     while bytes < bytes_max {
         let piece = piece(&mut *from)?;
@@ -302,7 +305,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Vec<Line> {
-        let mut reader = Format::Auto.reader(0);
+        let mut reader = default_reader(0);
         reader.feed(text.to_owned().into());
         reader.end();
         std::iter::from_fn(|| reader.next_entry()).flatten().map(Line::from).collect()
@@ -311,11 +314,12 @@ mod tests {
     #[test]
     fn an_object_becomes_labels_time_text_and_metadata() {
         let got = read(
-            r#"{"ts":"1970-01-01T00:00:01.5Z","service":"api","host":"a","level":50,"message":"hi","status":200}"#,
+            r#"{"ts":"2001-09-09T01:46:41.5Z","service":"api","host":"a","level":50,"message":"hi","status":200}"#,
         );
-        let labels = vec![("service_name".into(), "api".into()), ("host".into(), "a".into())];
-        let metadata = vec![("level".into(), "50".into()), ("status".into(), "200".into())];
-        assert_eq!(got, [Line { labels, timestamp: Some(1_500_000_000), text: "hi".into(), metadata }]);
+        let labels = vec![("host".into(), "a".into()), ("service_name".into(), "api".into())];
+        let metadata = [("service", "api"), ("level", "50"), ("status", "200"), ("detected_level", "error")];
+        let metadata = metadata.map(|(name, value)| (name.into(), value.into())).into();
+        assert_eq!(got, [Line { labels, timestamp: Some(1_000_000_001_500_000_000), text: "hi".into(), metadata }]);
     }
 
     #[test]

@@ -12,9 +12,11 @@ use millpond::backup::{BackupError, replay};
 use millpond::block::l0::Encoder;
 use millpond::id::{Key, ShardId};
 use millpond::limits::{RECORD_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES};
-use millpond::protocol::{Acceptance, BodyKind, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate};
+use millpond::protocol::{
+    Acceptance, BodyKind, DECODING_VERSION, Intake, Item, Keyed, ProtocolError, Refusals, decode, inflate,
+};
 use millpond::record::{Record, StreamRecords};
-use millpond::routing::{KeySource, RequestKey, Strategy, split};
+use millpond::routing::{KeySource, RequestKey, Strategy, may_be_cut, split};
 use millpond::shard::{Command, SubBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -107,7 +109,7 @@ pub fn prepare(
         idempotency_key: retries.key.as_deref(),
         body: &body,
         equal_is_retry: every_record_timed && !retries.equal_is_new,
-        decisions,
+        decisions: if may_be_cut(&streams, rules.part_bytes_max) { decisions ^ DECODING_VERSION } else { decisions },
         position: retries.position,
         preset: preset.hash(),
         draw: retries.draw.unwrap_or(draw),

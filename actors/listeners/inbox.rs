@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use millpond::limits;
 use millpond::protocol::forward::{self, Handling};
-use millpond::protocol::{Framer, Framing, ProtocolError};
+use millpond::protocol::{Framer, Framing, OpenLines, ProtocolError};
 use tokio::time::{Instant, sleep};
 
 use crate::site::memory::Charge;
@@ -24,10 +24,12 @@ pub(super) struct Batch {
 pub(super) enum Flush {
     /// Full batches.
     Full,
-    /// All messages that have ended.
+    /// All messages that have ended, unless a line that Docker has split is incomplete.
     Whole,
-    /// Those, and a syslog message that no further line has continued during a pause.
+    /// All of them, and a syslog message that no further line has continued during a pause.
     Paused,
+    /// All of them, because the stream has ended.
+    Ended,
 }
 
 #[derive(Debug)]
@@ -38,13 +40,15 @@ pub(super) struct Inbox {
     /// Whole messages at its start, and their bytes.
     messages: usize,
     whole: usize,
+    open_lines: OpenLines,
     /// The buffer, and the batch that was taken last.
     charge: Charge,
 }
 
 impl Inbox {
     pub(super) fn new(framing: Framing, charge: Charge) -> Self {
-        Self { framing, framer: Framer::new(framing), buffer: BytesMut::new(), messages: 0, whole: 0, charge }
+        let (framer, open_lines) = (Framer::new(framing), OpenLines::default());
+        Self { framing, framer, buffer: BytesMut::new(), messages: 0, whole: 0, open_lines, charge }
     }
 
     /// Bytes that wait.
@@ -57,9 +61,15 @@ impl Inbox {
         &self.buffer
     }
 
-    /// Whether it holds a syslog message that a further line may still continue.
+    /// Whether it holds a syslog message that a further line may still continue, or the first parts of a line from Docker.
     pub(super) fn awaits_continuation(&self) -> bool {
-        self.framer.if_not_continued().is_some()
+        self.framer.if_not_continued().is_some() || !self.open_lines.is_empty()
+    }
+
+    /// A batch may grow to twice its size, so that it ends between two lines from Docker.
+    fn is_full(&self) -> bool {
+        let factor = if self.open_lines.is_empty() { 1 } else { 2 };
+        self.whole >= factor * limits::STREAM_BATCH_BYTES || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
     }
 
     /// Whether it holds only the start of a Fluent message, and that start is too large to keep in memory.
@@ -100,11 +110,12 @@ impl Inbox {
     /// What stands before a damaged place comes before its error.
     pub(super) fn batch(&mut self, flush: Flush) -> Result<Option<Batch>, ProtocolError> {
         self.release();
-        let is_due = flush != Flush::Full || !self.has_room() || self.is_overflowing();
-        while self.whole < limits::STREAM_BATCH_BYTES && self.messages < limits::STREAM_BATCH_MESSAGES {
+        let is_due = matches!(flush, Flush::Paused | Flush::Ended) || !self.has_room() || self.is_overflowing();
+        while !self.is_full() {
+            let is_due = is_due || flush == Flush::Whole && self.open_lines.is_empty();
             let length = match self.framer.next(&self.buffer[self.whole..]) {
                 Ok(Some(length)) => length,
-                Ok(None) if flush == Flush::Paused && self.awaits_continuation() => {
+                Ok(None) if flush == Flush::Paused && self.framer.if_not_continued().is_some() => {
                     self.whole += self.framer.if_not_continued().unwrap_or_default();
                     self.messages += 1;
                     break;
@@ -122,6 +133,7 @@ impl Inbox {
                 }
                 return Ok(Some(Batch { messages: 1, body: self.take(length), handling }));
             }
+            self.open_lines.observe(self.framing, &self.buffer[self.whole..][..length]);
             self.whole += length;
             self.messages += 1;
         }
@@ -137,6 +149,7 @@ impl Inbox {
     pub(super) fn take(&mut self, bytes: usize) -> Bytes {
         let taken = self.buffer.split_to(bytes).freeze();
         (self.whole, self.messages, self.framer) = (0, 0, Framer::new(self.framing));
+        self.open_lines = OpenLines::default();
         // A small rest must not hold on to a large buffer.
         if self.buffer.len() <= taken.len() {
             self.buffer = BytesMut::from(&self.buffer[..]);
@@ -173,6 +186,21 @@ mod tests {
     async fn messages_before_a_damaged_place_are_not_lost_with_it() {
         let all = batches(Framing::Journal, b"A=good\n\nno field\n", 100).await;
         assert!(matches!(all[..], [Ok(8), Err(ProtocolError::Damaged { .. })]), "{all:?}");
+    }
+
+    #[tokio::test]
+    async fn the_first_parts_of_a_line_from_docker_wait_for_the_last_until_there_is_a_pause() {
+        let mut inbox = Inbox::new(Framing::Journal, Account::new(1 << 30).charge(0).unwrap());
+        let mut next = async |is_last: Option<bool>, flush| {
+            let text = "x".repeat(16 << 10);
+            let part = |last| format!("CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST={last}\nMESSAGE={text}\n\n");
+            inbox.feed(is_last.map(part).unwrap_or_default().as_bytes()).await.unwrap();
+            inbox.batch(flush).unwrap().map(|batch| batch.messages)
+        };
+        assert_eq!(next(Some(false), Flush::Whole).await, None);
+        assert_eq!(next(Some(true), Flush::Whole).await, Some(2));
+        assert_eq!(next(Some(false), Flush::Whole).await, None);
+        assert_eq!(next(None, Flush::Paused).await, Some(1));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! `listeners/PROTOCOL-N`: a port for syslog, GELF or Fluent forward. It decides who may send there.
+//! `listeners/PROTOCOL-N`: a port for syslog, GELF, JSON lines or Fluent forward. It decides who may send there.
 //!
 //! Parent: `listeners`. The socket survives its restarts, and a restart cuts no connection. Connections share their places with HTTP.
 
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use millpond::access::{Identity, SINGLE_TENANT};
 use millpond::config::{Listener, ListenerProtocol, TlsMode};
 use millpond::limits;
-use millpond::protocol::{Framing, Preset, Zone};
+use millpond::protocol::{Framing, Preset, TimeSettings};
+use millpond::time::Zone;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{oneshot, watch};
@@ -18,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::handshake::SharedKey;
 use super::http::entrance::Entrance;
 use super::http::guard::Whence;
+use super::http::intake::PortSettings;
 use super::http::server::HttpArguments;
 use super::relay::Relay;
 use super::{datagrams, stream};
@@ -70,6 +72,7 @@ impl Port {
             ListenerProtocol::Syslog => Socket::Stream(Framing::Syslog, listen(settings.address)?),
             ListenerProtocol::Forward => Socket::Stream(Framing::Forward, listen(settings.address)?),
             ListenerProtocol::Gelf => Socket::Stream(Framing::Gelf, listen(settings.address)?),
+            ListenerProtocol::JsonLines => Socket::Stream(Framing::JsonLines, listen(settings.address)?),
             ListenerProtocol::SyslogUdp => Socket::Datagrams(Framing::Syslog, udp()?),
             ListenerProtocol::GelfUdp => Socket::Datagrams(Framing::Gelf, udp()?),
         };
@@ -82,16 +85,25 @@ impl Port {
         self.settings.protocol.name()
     }
 
-    /// Its socket and its setting `dedup`, where the HTTP listener serves it.
-    pub fn http(&self) -> Option<(Arc<TcpListener>, bool)> {
+    /// Its socket and its settings, where the HTTP listener serves it.
+    pub fn http(&self) -> Option<(Arc<TcpListener>, PortSettings)> {
         let Socket::Http(socket) = &self.socket else { return None };
-        Some((Arc::clone(socket), self.settings.dedup.unwrap_or(true)))
+        Some((
+            Arc::clone(socket),
+            PortSettings { equal_is_new: self.settings.dedup == Some(false), times: self.times() },
+        ))
+    }
+
+    fn times(&self) -> TimeSettings {
+        // Syslog daemons write their local time, and most stand in the zone of their collector.
+        let is_syslog = matches!(self.settings.protocol, ListenerProtocol::Syslog | ListenerProtocol::SyslogUdp);
+        let named = self.settings.timezone.as_ref().map(|name| name.parse().expect("checked with the node file"));
+        let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { Zone::UTC });
+        TimeSettings { zone, arrival_time: self.settings.arrival_time }
     }
 
     fn relay(&self, framing: Framing, entrance: &Entrance) -> Result<Relay, ActorError> {
-        // Daemons write their local time, and most stand in the zone of their collector.
-        let zone = (framing == Framing::Syslog).then_some(Zone(local_zone));
-        let preset = Preset { labels: self.settings.labels.clone(), zone, ..Preset::default() };
+        let preset = Preset { labels: self.settings.labels.clone(), times: self.times(), ..Preset::default() };
         let intake = entrance.intake().ok_or("this entrance takes no records")?.clone();
         Ok(Relay::new(intake, framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset))
     }

@@ -63,6 +63,7 @@ impl Relay {
         match self.framing {
             Framing::Syslog => "syslog",
             Framing::Gelf => "gelf",
+            Framing::JsonLines => "json-lines",
             Framing::Forward => "forward",
             Framing::Journal => "journald",
         }

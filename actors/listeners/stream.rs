@@ -1,4 +1,4 @@
-//! One connection of syslog, GELF or Fluent forward, from its first message to its end. It does not know sockets or who may send.
+//! One connection of syslog, GELF, JSON lines or Fluent forward, from its first message to its end. It does not know sockets or who may send.
 
 use futures_util::FutureExt as _;
 use millpond::limits;
@@ -53,7 +53,7 @@ pub async fn serve(
             piece.resize(limits::STREAM_BUSY_READ_BYTES, 0);
         }
     }
-    connection.deliver(Flush::Whole).await?;
+    connection.deliver(Flush::Ended).await?;
     if connection.spooling.is_some() {
         return Err(relay.failed(damaged("it ends within a message")));
     }

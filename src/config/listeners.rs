@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigError, within};
 use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
+use crate::time::Zone;
 
 /// What is spoken on a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,8 @@ pub enum ListenerProtocol {
     Gelf,
     /// GELF in datagrams.
     GelfUdp,
+    /// JSON objects over TCP or TLS, one on each line.
+    JsonLines,
 }
 
 impl ListenerProtocol {
@@ -36,6 +39,7 @@ impl ListenerProtocol {
             Self::Forward => "forward",
             Self::Gelf => "gelf",
             Self::GelfUdp => "gelf-udp",
+            Self::JsonLines => "json-lines",
         }
     }
 
@@ -65,6 +69,11 @@ pub struct Listener {
     pub insecure: bool,
     /// Whether an HTTP request without a key is a retry if an equal body was stored. Absent means that it is.
     pub dedup: Option<bool>,
+    /// The zone of timestamps that name none. Absent means the node's zone for syslog, and UTC for all other protocols.
+    pub timezone: Option<String>,
+    /// Whether every record gets the time of arrival instead of its own.
+    #[serde(default)]
+    pub arrival_time: bool,
 }
 
 /// How the node's own port is secured.
@@ -96,6 +105,10 @@ impl Listener {
             ),
             (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is no name of a tenant"),
             (self.tenant.as_deref() == Some(AUDIT_TENANT), "only nodes write to the tenant `audit`: name another"),
+            (
+                self.timezone.as_ref().is_some_and(|name| name.parse::<Zone>().is_err()),
+                "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
+            ),
             (self.labels.len() > limits::LABELS_MAX, "`labels` names more than a stream may have"),
             (
                 self.protocol.is_udp() && (node.asks || node.tls) && !self.insecure,
@@ -127,6 +140,13 @@ mod tests {
     fn refusal(node: &str, listener: &str) -> String {
         let file = NodeFile::parse(&format!("{node}\nlisteners = [{{ {listener} }}]"), "node.toml").unwrap();
         file.resolve("node.toml", None).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_listener_takes_a_zone_by_name_or_by_offset() {
+        let of = |zone| refusal("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
+        assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
+        assert!(of("Mars/Olympus").contains("`timezone` must be"));
     }
 
     #[test]

@@ -221,7 +221,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::protocol::{Acceptance, BodyKind, Preset, TRUNCATED, decode};
+    use crate::normalize::TRUNCATED;
+    use crate::protocol::{Acceptance, BodyKind, Preset, decode};
     use crate::record::Record;
 
     fn entry(text: &str) -> Vec<u8> {

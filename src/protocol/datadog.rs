@@ -9,14 +9,15 @@
 use bytes::Bytes;
 
 use super::ProtocolError;
-use super::document::{Document, each_document};
-use super::gather::{Found, Gather};
-use super::level;
+use super::document::each_document;
+use super::gather::Gather;
+use crate::json::Document;
+use crate::json::within;
 use crate::limits::METADATA_FIELDS_MAX;
-use crate::reader::json::within;
+use crate::normalize::{Level, RawRecord};
 use crate::record::Text;
 
-fn add_tags(found: &mut Found, tags: &Text) {
+fn add_tags(found: &mut RawRecord, tags: &Text) {
     let mut left = Vec::new();
     for tag in tags.as_str().splitn(METADATA_FIELDS_MAX, ',').map(str::trim).filter(|tag| !tag.is_empty()) {
         let is_new =
@@ -29,12 +30,12 @@ fn add_tags(found: &mut Found, tags: &Text) {
     found.field("ddtags", Some(left.join(",").into()));
 }
 
-fn found(mut log: Document, gather: &Gather<'_>) -> Found {
+fn found(mut log: Document, gather: &Gather<'_>) -> RawRecord {
     let status = log.0.iter().find(|(name, value)| name.as_bytes() == b"status" && value.is_string);
-    let level = status.and_then(|(_, status)| level::of_status(status.text.as_bytes()));
+    let level = status.and_then(|(_, status)| Level::of_word(status.text.as_bytes()));
     let said = ["service", "hostname", "ddsource", "ddtags"];
     let [service, host, source, tags] = said.map(|name| log.take_text(name).or_else(|| gather.preset.get(name)));
-    let mut found = Found { level, service: source.clone(), ..log.found(None, &gather.moment) };
+    let mut found = RawRecord { level, service: source.clone(), ..RawRecord::of_document(log, None, gather.moment()) };
     found.label("service_name", service);
     found.label("host", host);
     found.field("ddsource", source);

@@ -11,11 +11,12 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::document::Document;
-use super::gather::{Found, Gather};
-use super::{ProtocolError, RefusalReason};
+use super::gather::Gather;
+use super::{ProtocolError, RefusalReason, document};
+use crate::json::Document;
 use crate::label::Labels;
 use crate::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
+use crate::normalize::RawRecord;
 use crate::record::Text;
 
 /// What an item asks for.
@@ -92,14 +93,15 @@ impl Item {
         Self::new(action, about.take_text("_index").or_else(|| gather.preset.get("index")), about.take_text("_id"))
     }
 
-    fn found(&self, source: &Bytes, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
+    fn found(&self, source: &Bytes, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
         let document = match self.action {
-            Action::Create | Action::Index => Document::read(source)?,
-            Action::Update => upserted(Document::read(source)?).ok_or(RefusalReason::AppendOnly)?,
+            Action::Create | Action::Index => document::read(source)?,
+            Action::Update => upserted(document::read(source)?).ok_or(RefusalReason::AppendOnly)?,
             Action::Delete => return Err(RefusalReason::AppendOnly),
         };
-        let mut found = document.found(None, &gather.moment);
-        let host = found.take("host.name");
+        let mut found = RawRecord::of_document(document, None, gather.moment());
+        // This route has always made a label of it, even if it is the name of a pod.
+        let host = found.get("host.name").cloned();
         found.label("host", host);
         found.label("index", Some(self.index.clone()));
         found.field("_id", self.id.clone());

@@ -7,17 +7,21 @@
 //! time = seconds | extension 0 (seconds u32, nanoseconds u32) | MessagePack's timestamp | [time, metadata]
 //! ```
 //!
-//! The tag becomes a label, and the service where the record names none. A sender resends a message until it is acknowledged, so an
+//! The tag becomes a label, and the service where the record names none. If it holds the id of a container, only its stable prefix
+//! does, and the whole tag is the field `full_tag`.
+//!
+//! A sender resends a message until it is acknowledged, so an
 //! entry that cannot be read is stored as text. `chunk.rs` turns compressed and large messages into plain ones of bounded size.
 
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::document::Document;
-use super::gather::{Found, Gather};
+use super::gather::Gather;
 use super::msgpack::{Cursor, Token, head};
-use super::{ProtocolError, RefusalReason, judge};
+use super::{ProtocolError, RefusalReason, docker, judge};
+use crate::json::{Document, within};
 use crate::limits::STREAM_BATCH_BYTES;
+use crate::normalize::{RawRecord, flatten_into, stable_tag};
 use crate::record::Text;
 use crate::time::{Moment, to_nanos};
 
@@ -104,20 +108,23 @@ impl<'b> Message<'b> {
         Some(Self { tag, mode, entries: &cursor.body[start..cursor.at], options })
     }
 
-    fn take(self, body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    fn take(self, body: &Bytes, joiner: &mut docker::Joiner, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         if !self.options.has_logs {
             return gather.take(Err(RefusalReason::Unreadable("it holds metrics or traces; send logs only"))).map(drop);
         }
         let entries = body.slice_ref(self.entries);
         let (Mode::Listed { header } | Mode::Packed { header }) = self.mode else {
-            let found = entry(&mut Cursor { body: &entries, at: 0 }, &gather.moment);
-            return self.keep(found.unwrap_or_else(|| unreadable(&entries, NO_ENTRY)), gather);
+            let found = entry(&mut Cursor { body: &entries, at: 0 }, gather.moment());
+            let found = found.unwrap_or_else(|| unreadable(&entries, NO_ENTRY));
+            let label = self.label(&found);
+            return joiner.take(self.tagged(found, label), gather);
         };
+        let mut label = None;
         let mut cursor = Cursor { body: &entries, at: header };
         while cursor.at < entries.len() {
             let before = cursor;
             let is_pair = cursor.next() == Some(Token::List(2));
-            let found = is_pair.then(|| entry(&mut cursor, &gather.moment)).flatten().unwrap_or_else(|| {
+            let found = is_pair.then(|| entry(&mut cursor, gather.moment())).flatten().unwrap_or_else(|| {
                 // Damaged bytes read as many small values. Up to the next entry they make one record.
                 cursor = before;
                 while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(Token::List(2))) {
@@ -127,29 +134,36 @@ impl<'b> Message<'b> {
                 }
                 unreadable(&entries.slice(before.at..cursor.at), NO_ENTRY)
             });
-            if !GROUP_MARKS.iter().any(|mark| found.time == to_nanos((*mark).into(), 0)) {
-                self.keep(found, gather)?;
+            if !GROUP_MARKS.iter().any(|mark| found.time == to_nanos((*mark).into(), 0).into()) {
+                let label = label.get_or_insert_with(|| self.label(&found)).clone();
+                joiner.take(self.tagged(found, label), gather)?;
             }
         }
         Ok(())
     }
 
-    fn keep(&self, mut found: Found, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-        found.service = Some(self.tag.clone());
-        found.label("tag", Some(self.tag.clone()));
-        gather.take(Ok(found)).map(drop)
+    /// The value of the label `tag`, given the first record.
+    fn label(&self, first: &RawRecord) -> Text {
+        within(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
+    }
+
+    fn tagged(&self, mut found: RawRecord, label: Text) -> RawRecord {
+        found.field("full_tag", (label.len() < self.tag.len()).then(|| self.tag.clone()));
+        found.service = Some(label.clone());
+        found.label("tag", Some(label));
+        found
     }
 }
 
 /// Keeps bytes as JSON if they are one value, and as text otherwise.
-fn unreadable(bytes: &Bytes, why: RefusalReason) -> Found {
+fn unreadable(bytes: &Bytes, why: RefusalReason) -> RawRecord {
     let mut cursor = Cursor { body: bytes, at: 0 };
     let value = cursor.any(1).flatten().filter(|_| cursor.at == bytes.len());
-    Found::unreadable(value.map_or_else(|| judge::text(bytes, 0..bytes.len()), |value| value.text), why)
+    RawRecord::unreadable(value.map_or_else(|| judge::text(bytes, 0..bytes.len()), |value| value.text), why)
 }
 
 /// Reads a time and a record.
-fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<Found> {
+fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<RawRecord> {
     let (mut record, mut metadata) = (Document::default(), Document::default());
     let has_metadata = cursor.peek() == Some(Token::List(2)) && cursor.next().is_some();
     let mut written = cursor.value()?;
@@ -161,14 +175,21 @@ fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<Found> {
     let own = time.filter(|time| *time != 0);
     let mut found = if let Token::Map(_) = cursor.peek()? {
         cursor.members(&mut record)?;
-        record.found(own, moment)
+        RawRecord::of_document(record, own, moment)
     } else {
-        Found { time: own, ..Found::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY) }
+        RawRecord {
+            time: own.into(),
+            ..RawRecord::unreadable(cursor.any(1)?.map(|any| any.text).unwrap_or_default(), NO_ENTRY)
+        }
     };
     if time.is_none() {
+        let of_record = found.time;
         found.invalid_time(written.any(1)?.map(|any| any.text).unwrap_or_default());
+        if of_record.is_readable() {
+            found.time = of_record;
+        }
     }
-    metadata.flatten_into(&mut found.fields);
+    flatten_into(metadata, &mut found.fields);
     Some(found)
 }
 
@@ -192,18 +213,25 @@ fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
 }
 
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let mut cursor = Cursor { body, at: 0 };
+    let (mut cursor, mut joiner) = (Cursor { body, at: 0 }, docker::Joiner::new(&docker::FLUENT));
     while cursor.at < body.len() {
         let cut = || ProtocolError::Damaged { encoding: "Fluent forward", what: "it ends within a message".to_owned() };
         let message = cursor.value().ok_or_else(cut)?;
         match Message::read(message) {
-            Some(message) => message.take(body, gather)?,
+            Some(message) => message.take(body, &mut joiner, gather)?,
             // A heartbeat.
             None if message.peek() == Some(Token::Nil) => {}
             None => gather.take(Ok(unreadable(&body.slice(message.at..cursor.at), NO_MESSAGE))).map(drop)?,
         }
     }
-    Ok(())
+    joiner.finish(gather)
+}
+
+/// The record of a whole message that has one time and one record, as Docker sends them.
+pub(super) fn single_record(message: &[u8]) -> Option<RawRecord> {
+    let body = Bytes::copy_from_slice(message);
+    let message = Message::read(Cursor { body: &body, at: 0 }).filter(|message| message.mode == Mode::Single)?;
+    entry(&mut Cursor { body: &body.slice_ref(message.entries), at: 0 }, &Moment::utc(0))
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {

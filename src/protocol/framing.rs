@@ -10,8 +10,10 @@ use crate::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
 pub enum Framing {
     /// A length before each message, a zero byte behind it, or a line break before the next one.
     Syslog,
-    /// A zero byte behind each.
+    /// A zero byte or a line break after each.
     Gelf,
+    /// A line break or a zero byte after each.
+    JsonLines,
     /// One value of MessagePack after the other.
     Forward,
     /// An empty line behind each.
@@ -24,6 +26,7 @@ impl Framing {
         match self {
             Self::Syslog => BodyKind::Syslog,
             Self::Gelf => BodyKind::Gelf,
+            Self::JsonLines => BodyKind::JsonLines,
             Self::Forward => BodyKind::Forward,
             Self::Journal => BodyKind::Journal,
         }
@@ -58,14 +61,15 @@ impl Framer {
                 Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
                 None => self.lines(bytes),
             },
-            Framing::Gelf => self.find(bytes, 0, 0).map(|end| end + 1),
+            Framing::Gelf => self.gelf(bytes),
+            Framing::JsonLines => self.find(bytes, b'\n', 0).map(|end| end + 1),
             Framing::Forward => self.value(bytes)?,
             Framing::Journal => self.entry(bytes)?,
         };
         let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
             (false, _) => length,
             // The rest is read as a further message. To give up here would lose all that follows.
-            (true, Framing::Syslog | Framing::Gelf) => Some(REQUEST_BYTES_MAX),
+            (true, Framing::Syslog | Framing::Gelf | Framing::JsonLines) => Some(REQUEST_BYTES_MAX),
             (true, Framing::Forward | Framing::Journal) => {
                 return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
             }
@@ -94,6 +98,24 @@ impl Framer {
             }
             let end = end?;
             if bytes[end] == 0 || syslog::after_priority(bytes).is_none() {
+                return Some(end + 1);
+            }
+            (self.field, self.seen) = (end + 1, end + 1);
+        }
+    }
+
+    /// A line break ends a message, unless it lies within an object that is spread over several lines.
+    fn gelf(&mut self, bytes: &[u8]) -> Option<usize> {
+        loop {
+            let end = self.find(bytes, b'\n', 0)?;
+            let line = bytes[self.field..end].trim_ascii_end();
+            let has_ended = match self.field {
+                0 => line.ends_with(b"}") || !line.trim_ascii_start().starts_with(b"{"),
+                // Only the outermost object ends without indentation.
+                _ => line == b"}",
+            };
+            // The next message may start after one that was cut.
+            if bytes[end] == 0 || has_ended || *bytes.get(end + 1)? == b'{' {
                 return Some(end + 1);
             }
             (self.field, self.seen) = (end + 1, end + 1);

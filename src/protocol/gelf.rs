@@ -1,4 +1,4 @@
-//! Graylog's GELF: JSON objects, each ended by a zero byte in a stream. A datagram has one, perhaps compressed, or a chunk of one.
+//! Graylog's GELF: JSON objects, each ended by a zero byte or a line break in a stream. A datagram has one, perhaps compressed, or a chunk of one.
 //!
 //! ```text
 //! {"version": "1.1", "host": "web-1", "short_message": "text", "full_message": "more", "timestamp": 1797892855.68, "level": 4, "_a": 1}
@@ -14,25 +14,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::document::{Document, each_document};
-use super::gather::{Found, Gather};
-use super::{BodyKind, Encoding, ProtocolError, RefusalReason, inflate, judge};
+use super::document::{self, each_document, take_time};
+use super::gather::Gather;
+use super::{BodyKind, Encoding, Framer, Framing, ProtocolError, RefusalReason, inflate, judge};
+use crate::json::Document;
 use crate::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ_BYTES_MAX};
+use crate::normalize::RawRecord;
 use crate::record::Text;
 
 /// What a chunk takes beside its data.
 const CHUNK_OVERHEAD: usize = 512;
 
-fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
+fn found(mut message: Document, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
     // Without its text the whole message is the line.
     let text = text.or(gather.preset.lenient.then_some("message")).ok_or(RefusalReason::Missing("short_message"))?;
     message.take("version");
-    let (time, host) = (message.take_time("timestamp", &gather.moment), message.take_text("host"));
+    let (time, host) = (take_time(&mut message, "timestamp", gather.moment()), message.take_text("host"));
     let facility = message.0.iter().find(|(name, _)| matches!(name.as_bytes(), b"facility" | b"_facility"));
     let service = facility.map(|(_, value)| value.text.clone());
     let unread = message.get("timestamp").cloned();
-    let mut found = Found { time, service, ..message.with_text(text) };
+    let mut found = RawRecord { service, ..RawRecord::of_member(message, text, time) };
     if let Some(written) = unread {
         found.invalid_time(written);
     }
@@ -46,7 +48,7 @@ fn found(mut message: Document, gather: &Gather<'_>) -> Result<Found, RefusalRea
             }
         }
     }
-    found.label("host", host.or_else(|| gather.preset.get("host")));
+    found.label("host", host);
     Ok(found)
 }
 
@@ -56,33 +58,24 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
             gather.take(message.and_then(|message| found(message, gather))).map(drop)
         });
     }
-    let mut start = 0;
-    for end in memchr::memchr_iter(0, body).chain([body.len()]) {
-        let message = body.slice(std::mem::replace(&mut start, end + 1)..end);
-        if !message.trim_ascii().is_empty() {
-            take(&message, gather)?;
+    let (mut framer, mut rest) = (Framer::new(Framing::Gelf), &body[..]);
+    while !rest.is_empty() {
+        let (frame, after) = rest.split_at(framer.next(rest)?.unwrap_or(rest.len()));
+        let message = frame.strip_suffix(b"\0").unwrap_or(frame).trim_ascii_end();
+        rest = after;
+        if message.is_empty() {
+            continue;
         }
+        let message = body.slice_ref(message);
+        let found = match document::read(&message) {
+            Err(why) if gather.preset.lenient => {
+                Ok(RawRecord::unreadable(judge::text(&message, 0..message.len()), why))
+            }
+            read => read.and_then(|document| found(document, gather)),
+        };
+        gather.take(found).map(drop)?;
     }
     Ok(())
-}
-
-/// Takes what stands between two zero bytes.
-fn take(message: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let found = match Document::read(message) {
-        Ok(document) => found(document, gather),
-        // Some senders end their messages with a line break.
-        Err(_) if gather.preset.lenient && memchr::memchr(b'\n', message).is_some() => {
-            let mut lines = message.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-            return lines.try_for_each(|line| take(&message.slice_ref(line), gather));
-        }
-        Err(why) if gather.preset.lenient => {
-            let mut found = Found::unreadable(judge::text(message, 0..message.len()), why);
-            found.label("host", gather.preset.get("host"));
-            Ok(found)
-        }
-        Err(why) => Err(why),
-    };
-    gather.take(found).map(drop)
 }
 
 type MessageId = (IpAddr, [u8; 8]);

@@ -10,11 +10,12 @@
 
 use bytes::Bytes;
 
-use super::document::Document;
-use super::gather::{Found, Gather};
-use super::{ProtocolError, judge};
+use super::gather::Gather;
+use super::{ProtocolError, docker, judge};
+use crate::json::Any;
+use crate::json::Document;
 use crate::limits::REQUEST_BYTES_MAX;
-use crate::reader::json::Any;
+use crate::normalize::{RawRecord, in_likely_unit};
 
 const SERVICE: [&str; 4] = ["CONTAINER_NAME", "SYSLOG_IDENTIFIER", "_SYSTEMD_UNIT", "_COMM"];
 
@@ -47,14 +48,15 @@ pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<Field>, Protocol
     }
 }
 
-fn found(mut entry: Document) -> Found {
+fn found(mut entry: Document, now: i64) -> RawRecord {
     let written = entry.take_text("__REALTIME_TIMESTAMP");
     let time = written.as_ref().and_then(|micros| micros.as_str().parse::<i64>().ok()?.checked_mul(1_000));
     entry.0.retain(|(name, _)| !name.as_bytes().starts_with(b"__"));
     let host = entry.take_text("_HOSTNAME");
     let named = SERVICE.iter().find_map(|wanted| entry.0.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes()));
     let service = named.map(|(_, value)| value.text.clone());
-    let mut found = Found { time, service, ..entry.with_text("MESSAGE") };
+    let mut found =
+        RawRecord { service, ..RawRecord::of_member(entry, "MESSAGE", time.map(|time| in_likely_unit(time, now))) };
     if let (None, Some(written)) = (time, written) {
         found.invalid_time(written);
     }
@@ -63,11 +65,28 @@ fn found(mut entry: Document) -> Found {
 }
 
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let mut joiner = docker::Joiner::new(&docker::JOURNAL);
+    each_entry(body, |entry| joiner.take(found(entry, gather.moment().now), gather))?;
+    joiner.finish(gather)
+}
+
+/// The record of one whole entry.
+pub(super) fn single_record(entry: &[u8]) -> Option<RawRecord> {
+    let mut record = None;
+    each_entry(&Bytes::copy_from_slice(entry), |entry| {
+        record = Some(found(entry, 0));
+        Ok(())
+    })
+    .ok()?;
+    record
+}
+
+fn each_entry(body: &Bytes, mut take: impl FnMut(Document) -> Result<(), ProtocolError>) -> Result<(), ProtocolError> {
     let (mut at, mut entry) = (0, Document::default());
     while at <= body.len() {
         if body.get(at).is_none_or(|byte| *byte == b'\n') {
             if !entry.0.is_empty() {
-                gather.take(Ok(found(std::mem::take(&mut entry)))).map(drop)?;
+                take(std::mem::take(&mut entry))?;
             }
             at += 1;
             continue;

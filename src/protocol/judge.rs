@@ -1,46 +1,27 @@
 //! Judges each record and each stream by itself, and gathers those that pass: the one place where the bounds on what
-//! clients send are held. Also adds what every record gets at intake: the label `service_name` and the metadata field
-//! `detected_level`.
+//! clients send are held. Every stream gets `service_name` here, and every record passes [`normalize::finish`].
 //!
 //! It does not know the form a body had; decoders hand it what they found.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::repair::{ORIGINAL_TIMESTAMP, Repair};
-use super::{Acceptance, BodyPosition, DECODING_VERSION, Intake, ProtocolError, Refusal, RefusalReason, level};
+use super::{Acceptance, BodyPosition, DECODING_VERSION, Intake, ProtocolError, Refusal, RefusalReason};
 use crate::label::{Labels, is_label_name};
 use crate::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
     REQUEST_FIELDS_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX, TIMESTAMP_AHEAD_MAX,
 };
+use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_fields, service_of_labels};
 use crate::record::{Record, StreamRecords, Text};
-use crate::time::to_rfc3339;
-
-/// The label that names a record's service.
-pub(super) const SERVICE_NAME: &str = "service_name";
-
-/// The labels from which `service_name` is taken, best first.
-pub const SERVICE_LABELS: [&str; 12] = [
-    SERVICE_NAME,
-    "service",
-    "app",
-    "application",
-    "app_name",
-    "name",
-    "app_kubernetes_io_name",
-    "container",
-    "container_name",
-    "component",
-    "workload",
-    "job",
-];
+use crate::time::{Time, to_rfc3339};
 
 /// Tell the entries of `Intake::decisions` apart from the number of a record whose timestamp was refused.
 const REPLACED: u64 = 1 << 62;
 const VERSION: u64 = 1 << 63;
 
-const UNKNOWN_SERVICE: &str = "unknown_service";
+/// Labels that name the service only since decoding version 2.
+const NEW_SERVICE_LABELS: [&str; 2] = ["k8s_container_name", "k8s_job_name"];
 
 /// The time that came with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +37,13 @@ pub(super) enum Stamp {
     },
     /// What came breaks this.
     Bad(RefusalReason),
+}
+
+impl Stamp {
+    /// That of a normalized record.
+    pub(super) fn of(time: Time) -> Self {
+        time.nanos().map_or(Self::Intake { is_strange: time == Time::Invalid }, Self::At)
+    }
 }
 
 /// The metadata of one record while it is read. A field too many is counted, not kept.
@@ -296,13 +284,17 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Counts records of a stream as accepted, and gives each its level.
+    /// Counts records of a stream as accepted, and completes each.
     pub(super) fn accept(&mut self, labels: &Labels, records: &mut [Record]) {
         self.intake.accepted += records.len();
-        let stated = level::of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        let stated = level_of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        let mut differs = NEW_SERVICE_LABELS.iter().any(|name| labels.get(name).is_some());
         for record in records {
             self.intake.bytes_accepted += record.raw_bytes();
-            add_level(record, stated);
+            differs |= normalize::finish(record, stated);
+        }
+        if differs {
+            self.depends_on_version();
         }
     }
 
@@ -322,20 +314,6 @@ fn unit(timestamp: i64, now: i64) -> Option<&'static str> {
     let units = [(1_000_000_000, "seconds"), (1_000_000, "milliseconds"), (1_000, "microseconds")].into_iter();
     let near = |factor: i64| timestamp.checked_mul(factor).is_some_and(|meant| now.abs_diff(meant) < 5 * YEAR);
     units.filter(|_| is_far).find(|(factor, _)| near(*factor)).map(|(_, unit)| unit)
-}
-
-/// Adds `detected_level`, unless the client did; then it has one of the known values, if it is known.
-fn add_level(record: &mut Record, of_stream: Option<level::Level>) {
-    if let Some((_, given)) = record.metadata.iter_mut().find(|(name, _)| *name == level::DETECTED_LEVEL) {
-        if let Some(level) = level::of_fields([(&b"level"[..], given.as_bytes())]) {
-            *given = level.text();
-        }
-        return;
-    }
-    let fields = record.metadata.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-    let found = level::of_fields(fields).or(of_stream).unwrap_or_else(|| level::of_line(record.line.as_bytes()));
-    record.metadata.reserve_exact(1);
-    record.metadata.push((level::DETECTED_LEVEL, found.text()));
 }
 
 /// Judges the labels that came with a stream and adds `service_name`, which a stream without any has as well.
@@ -359,12 +337,7 @@ pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<L
             return Err(RefusalReason::DuplicateLabel);
         }
     }
-    let service = SERVICE_LABELS.iter().find_map(|known| present().find(|(name, _)| name == known));
-    let added = match service {
-        Some((SERVICE_NAME, _)) => None,
-        Some((_, service)) => Some((SERVICE_NAME, service)),
-        None => Some((SERVICE_NAME, UNKNOWN_SERVICE)),
-    };
+    let added = [(SERVICE_NAME, service_of_labels(present()))];
     Ok(Labels::new(present().chain(added)))
 }
 

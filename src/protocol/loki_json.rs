@@ -19,10 +19,10 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use super::judge::{self, Judge, Metadata, Stamp};
 use super::label_text::parse_labels;
 use super::{Acceptance, BodyPosition, Intake, ProtocolError, RefusalReason};
+use crate::json::mended;
+use crate::json::{AnyText, Skip, TextIn};
 use crate::label::Labels;
 use crate::limits::METADATA_FIELDS_MAX;
-use crate::reader::json::{AnyText, Skip, TextIn};
-use crate::reader::mended;
 use crate::record::{Record, Text};
 use crate::time::parse_rfc3339;
 
@@ -221,21 +221,21 @@ impl<'de> Visitor<'de> for List<'_, '_, '_> {
     }
 }
 
-type Found = (Stamp, Text, Metadata);
+type RawRecord = (Stamp, Text, Metadata);
 
 /// `["<ns>", "line"]`, with an object of metadata as a third item.
 struct Tuple<'r, 'a>(&'r mut Reading<'a>);
 
-seed!(Tuple, Found, deserialize_seq);
+seed!(Tuple, RawRecord, deserialize_seq);
 
 impl<'de> Visitor<'de> for Tuple<'_, '_> {
-    type Value = Found;
+    type Value = RawRecord;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an entry: [\"<nanoseconds>\", \"line\"] or [\"<nanoseconds>\", \"line\", {metadata}]")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Found, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<RawRecord, A::Error> {
         let nanos = items.next_element_seed(Nanos)?.ok_or_else(|| Error::invalid_length(0, &self))?;
         let line = items.next_element_seed(self.0.text(5))?;
         let line = line.ok_or_else(|| Error::invalid_length(1, &self))?.map_or_else(Text::default, |line| line.text);
@@ -334,16 +334,16 @@ impl<'de> Visitor<'de> for Fields<'_> {
 /// `{"ts": "<RFC 3339>", "line": "line"}`.
 struct Entry<'r, 'a>(&'r mut Reading<'a>);
 
-seed!(Entry, Found, deserialize_map);
+seed!(Entry, RawRecord, deserialize_map);
 
 impl<'de> Visitor<'de> for Entry<'_, '_> {
-    type Value = Found;
+    type Value = RawRecord;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an entry: {\"ts\": \"<RFC 3339>\", \"line\": \"line\"}")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Found, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<RawRecord, A::Error> {
         let mut stamp = Stamp::Bad(RefusalReason::MissingTimestamp);
         let mut line = Text::default();
         let mut metadata = Metadata::default();

@@ -7,6 +7,7 @@
 
 mod chunk;
 mod datadog;
+mod docker;
 mod document;
 mod elasticsearch;
 pub mod forward;
@@ -15,17 +16,15 @@ mod gather;
 mod gelf;
 mod inflate;
 mod journal;
+mod json_lines;
 mod judge;
 mod label_text;
-mod level;
 mod loki_json;
 mod loki_protobuf;
-mod members;
 mod msgpack;
 mod otlp;
 mod preset;
 mod records;
-mod repair;
 mod splunk;
 mod streams;
 pub mod syslog;
@@ -37,21 +36,21 @@ use std::fmt;
 use bytes::Bytes;
 
 pub use self::chunk::{Chunk, Outline};
+pub use self::docker::OpenLines;
 pub use self::elasticsearch::{Action, Fate, Item};
 pub use self::framing::{Framer, Framing};
 use self::gather::Gather;
 pub use self::gelf::GelfDatagrams;
 pub use self::inflate::{Encoding, Room, inflate};
 use self::judge::Judge;
-pub use self::judge::SERVICE_LABELS;
 pub use self::label_text::{LabelTextError, parse_labels};
-pub use self::preset::{Preset, Zone};
-pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
+pub use self::preset::{Preset, TimeSettings};
 use crate::class::Class;
 use crate::limits::{
     LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
     REFUSALS_NAMED_MAX, TIMESTAMP_AHEAD_MAX,
 };
+use crate::normalize::Repair;
 use crate::reader::Manner;
 use crate::record::StreamRecords;
 
@@ -63,7 +62,7 @@ pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 
 /// Raise this whenever a body decodes to other records than before. A shard knows a part by key and number only, so a retry across an
 /// upgrade would be skipped although its parts differ. With the version in the key it is stored again.
-const DECODING_VERSION: u64 = 1;
+pub const DECODING_VERSION: u64 = 2;
 
 /// What a body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +99,8 @@ pub enum BodyKind {
     Syslog,
     /// Fluent forward messages.
     Forward,
+    /// JSON objects from a port, one on each line.
+    JsonLines,
 }
 
 impl BodyKind {
@@ -513,8 +514,8 @@ pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Pr
     match kind {
         BodyKind::LokiProtobuf => return loki_protobuf::decode(body, Judge::new(acceptance, preset.lenient)),
         BodyKind::LokiJson => return loki_json::decode(body, acceptance, preset.lenient),
-        BodyKind::Json => return records::decode(Manner::Json, body, acceptance),
-        BodyKind::Records => return records::decode(Manner::First, body, acceptance),
+        BodyKind::Json => return records::decode(Manner::Json, body, acceptance, preset),
+        BodyKind::Records => return records::decode(Manner::First, body, acceptance, preset),
         BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut gather)?,
         BodyKind::OtlpJson => otlp::json::decode(body, &mut gather)?,
         BodyKind::Bulk => items = elasticsearch::bulk(body, &mut gather)?,
@@ -526,6 +527,7 @@ pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Pr
         BodyKind::Journal => journal::decode(body, &mut gather)?,
         BodyKind::Syslog => syslog::decode(body, &mut gather)?,
         BodyKind::Forward => forward::decode(body, &mut gather)?,
+        BodyKind::JsonLines => json_lines::decode(body, &mut gather)?,
     }
     Ok(Intake { items, ..gather.finish() })
 }

@@ -5,10 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use rmp::Marker;
 
-use super::document::{Document, Nested};
 use super::judge;
+use crate::json::Any;
+use crate::json::{Document, Nested};
 use crate::limits::JSON_DEPTH_MAX;
-use crate::reader::json::Any;
 use crate::record::Text;
 
 #[derive(Clone, Debug, PartialEq)]

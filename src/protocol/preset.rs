@@ -3,28 +3,26 @@
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::record::Text;
+use crate::time::Zone;
 
-/// Seconds east of Greenwich where a clock on the wall shows so many seconds since 1970.
-#[derive(Clone, Copy, Debug)]
-pub struct Zone(pub fn(i64) -> i64);
-
-impl PartialEq for Zone {
-    fn eq(&self, other: &Self) -> bool {
-        std::ptr::fn_addr_eq(self.0, other.0)
-    }
+/// How a listener treats timestamps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TimeSettings {
+    /// The zone of timestamps that name none.
+    pub zone: Zone,
+    /// Whether every record gets the time of arrival.
+    pub arrival_time: bool,
 }
 
-impl Eq for Zone {}
-
-/// The settings of a request. Loki's push reads only `lenient`, and the native form none of them.
+/// The settings of a request. Loki's push reads only `lenient`, and the native form only the zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preset {
     /// What a record has unless it says otherwise, by the names of its protocol: `index`, `host`, `sourcetype`.
     pub values: Vec<(&'static str, Text)>,
     /// Fields that become labels.
     pub labels: Vec<String>,
-    /// The zone of times that name none; without one, UTC.
-    pub zone: Option<Zone>,
+    /// Those of its listener.
+    pub times: TimeSettings,
     /// Whether to store what the protocol would otherwise reject, because the sender cannot act on a rejection. On Loki's push that is
     /// an unusable timestamp. On GELF it is a message that is not valid GELF.
     pub lenient: bool,
@@ -38,7 +36,7 @@ impl Preset {
 
     /// Tells requests apart that have the same body; `None` where nothing is preset.
     pub fn hash(&self) -> Option<u64> {
-        if self.values.is_empty() && self.labels.is_empty() {
+        if self.values.is_empty() && self.labels.is_empty() && !self.times.arrival_time {
             return None;
         }
         let mut hash = Xxh3::new();
@@ -46,6 +44,9 @@ impl Preset {
         for text in values.chain(self.labels.iter().map(String::as_bytes)) {
             hash.update(text);
             hash.update(&[0xff]);
+        }
+        if self.times.arrival_time {
+            hash.update(&[0xfe]);
         }
         Some(hash.digest())
     }

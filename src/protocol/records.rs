@@ -4,32 +4,42 @@
 //! {"ts": "2026-11-19T00:00:00.000000001Z", "message": "text", "labels": {"app": "api"}, "trace": "abc", "n": 3}
 //! ```
 //!
-//! - Time: without one that is understood, the record gets the time of intake.
-//! - Labels: the object `labels`. `service_name` is taken from them, and from the fields `service_name`, `service`, `app`,
-//!   `application` and `app_name` where they name no service.
-//! - Every other field is metadata: text as it is, numbers and booleans as text, arrays and objects as JSON. Null is absent.
-//!
-//! Records are judged one by one; whether one that is bad spoils the rest is the caller's choice.
+//! The object `labels` holds labels, and every other member is a field. Records are normalized like those of all other protocols, but
+//! they keep their explicit timestamps and are refused instead of repaired. Whether one bad record spoils the rest is the caller's choice.
 
 use bytes::Bytes;
 
-use super::judge::{Judge, Metadata, SERVICE_LABELS, Stamp};
+use super::judge::{Judge, Metadata, Stamp};
 use super::streams::Streams;
-use super::{Acceptance, BodyPosition, Intake, ProtocolError, Refusal, RefusalReason};
-use crate::limits::{LABEL_VALUE_BYTES_MAX, LINE_BYTES_MAX};
+use super::{Acceptance, BodyPosition, Intake, Preset, ProtocolError, Refusal, RefusalReason};
+use crate::limits::LINE_BYTES_MAX;
+use crate::normalize::{Normalizer, RawRecord, Source};
 use crate::reader::{Entry, Manner, Reader, Refused, Why};
 use crate::record::Text;
-use crate::time::Moment;
+use crate::time::{DateEvidence, Moment};
 
-pub(super) fn decode(manner: Manner, body: &Bytes, acceptance: &Acceptance) -> Result<Intake, ProtocolError> {
-    let mut judge = Judge::new(acceptance, false);
-    let mut streams = Streams::default();
-    let mut reader = Reader::new(manner, Moment::utc(acceptance.now));
+pub(super) fn decode(
+    manner: Manner,
+    body: &Bytes,
+    acceptance: &Acceptance,
+    preset: &Preset,
+) -> Result<Intake, ProtocolError> {
+    let (mut judge, mut streams) = (Judge::new(acceptance, false), Streams::default());
+    let moment = Moment { now: acceptance.now, zone: preset.times.zone.clone() };
+    let mut normalizer = Normalizer::new(moment.clone(), Source { is_explicit: true, ..Source::default() });
+    let mut survey = Some(Reader::explicit(manner, moment.clone()));
+    let mut reader = Reader::explicit(manner, moment);
     reader.feed(body.clone());
     reader.end();
     while let Some(read) = reader.next_entry() {
         match read {
-            Ok(entry) => take(&mut judge, &mut streams, entry)?,
+            Ok(entry) => {
+                if let Some(survey) = survey.take_if(|_| entry.record.time.is_ambiguous()) {
+                    normalizer.date_order =
+                        survey.survey_dates(DateEvidence::default(), [body.clone()].into_iter()).order();
+                }
+                take(&mut judge, &mut streams, &normalizer, entry)?;
+            }
             Err(Refused { line, column, why }) => {
                 judge.unreadable(Refusal { at: BodyPosition::Line(line), column, reason: why.into() })?;
             }
@@ -50,28 +60,40 @@ impl From<Why> for RefusalReason {
     }
 }
 
-fn take(judge: &mut Judge<'_>, streams: &mut Streams, entry: Entry) -> Result<(), ProtocolError> {
-    let Entry { line, time, has_strange_time, text, labels, fields } = entry;
-    let at = BodyPosition::Line(line);
-    if text.len() > LINE_BYTES_MAX {
+fn take(
+    judge: &mut Judge<'_>,
+    streams: &mut Streams,
+    normalizer: &Normalizer,
+    entry: Entry,
+) -> Result<(), ProtocolError> {
+    let (at, mut raw) = (BodyPosition::Line(entry.line), entry.record);
+    if raw.text.len() > LINE_BYTES_MAX {
         return judge.unreadable(Refusal { at, column: None, reason: RefusalReason::LineTooLong });
     }
-    let stream = match streams.find(judge, &labels, service(&fields).as_ref())? {
+    let sent = (raw.labels.len(), raw.fields.len());
+    normalizer.normalize(&mut raw);
+    if sent != (raw.labels.len(), raw.fields.len()) || may_differ_from_first_release(&raw) {
+        judge.depends_on_version();
+    }
+    let stream = match streams.find(judge, &raw.labels, raw.service.as_ref())? {
         Ok(stream) => stream,
         Err(reason) => return judge.unreadable(Refusal { at, column: None, reason }),
     };
-    let stamp = time.map_or(Stamp::Intake { is_strange: has_strange_time }, Stamp::At);
-    streams.list[stream].records.extend(judge.record(at, stamp, text, Metadata::of(fields))?);
+    // The level does not count against the limits on fields.
+    let level = raw.level_field();
+    let mut record = judge.record(at, Stamp::of(raw.time), raw.text, Metadata::of(raw.fields))?;
+    record.iter_mut().for_each(|record| record.metadata.extend(level.clone()));
+    streams.list[stream].records.extend(record);
     Ok(())
 }
 
-/// The field that names the service best.
-fn service(fields: &[(Text, Text)]) -> Option<Text> {
-    let rank = |name: &Text| SERVICE_LABELS[..SERVICE_FIELDS].iter().position(|known| *known == name.as_str());
-    let named = fields.iter().filter(|(_, value)| !value.is_empty() && value.len() <= LABEL_VALUE_BYTES_MAX);
-    let named = named.filter_map(|(name, value)| Some((rank(name)?, value)));
-    named.min_by_key(|(rank, _)| *rank).map(|(_, value)| value.clone())
+/// Whether the first release may have given a record another service. It knew fewer fields that name one, and no inner members.
+fn may_differ_from_first_release(raw: &RawRecord) -> bool {
+    let names_it = |(name, value): &(Text, Text)| {
+        matches!(name.as_bytes(), b"service" | b"app" | b"application" | b"app_name")
+            && Some(value) == raw.service.as_ref()
+    };
+    let is_object =
+        |(name, value): &(Text, Text)| name.as_bytes().starts_with(b"service") && value.as_bytes().starts_with(b"{");
+    raw.service.is_some() && !raw.fields.iter().any(names_it) || raw.fields.iter().any(is_object)
 }
-
-/// Of `SERVICE_LABELS`, how many also count as fields. The others, such as `name`, hold too many values to make streams.
-const SERVICE_FIELDS: usize = 5;

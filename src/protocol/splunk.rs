@@ -8,13 +8,16 @@
 
 use bytes::Bytes;
 
-use super::document::{Document, each_document};
-use super::gather::{Found, Gather};
+use super::document::{each_document, take_time};
+use super::gather::Gather;
 use super::{Preset, ProtocolError, RefusalReason};
+use crate::json::Document;
+use crate::normalize::{RawRecord, flatten_into};
 use crate::reader::{Entry, Manner, Reader};
+use crate::time::{DateEvidence, Time};
 
 /// Adds what the event says of where it comes from, or else its request.
-fn enveloped(mut found: Found, mut envelope: Document, preset: &Preset) -> Found {
+fn enveloped(mut found: RawRecord, mut envelope: Document, preset: &Preset) -> RawRecord {
     let mut said = |name| envelope.take_text(name).filter(|value| !value.is_empty()).or_else(|| preset.get(name));
     let (kind, index) = (said("sourcetype"), said("index"));
     found.service = kind.clone().or_else(|| index.clone());
@@ -24,22 +27,24 @@ fn enveloped(mut found: Found, mut envelope: Document, preset: &Preset) -> Found
     found.field("source", said("source"));
     if let Some(fields) = envelope.take("fields") {
         match fields.members() {
-            Some(members) => members.flatten_into(&mut found.fields),
+            Some(members) => flatten_into(members, &mut found.fields),
             None => found.field("fields", Some(fields.text)),
         }
     }
-    envelope.flatten_into(&mut found.fields);
+    flatten_into(envelope, &mut found.fields);
     found
 }
 
-fn event(mut envelope: Document, gather: &Gather<'_>) -> Result<Found, RefusalReason> {
+fn event(mut envelope: Document, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
     let event = envelope.take("event").ok_or(RefusalReason::Missing("event"))?;
-    let time = envelope.take_time("time", &gather.moment);
+    let time = take_time(&mut envelope, "time", gather.moment());
     let mut found = match event.members() {
-        Some(document) => document.found(time, &gather.moment),
-        None => Found { time, text: event.text, ..Found::default() },
+        Some(document) => RawRecord::of_document(document, time, gather.moment()),
+        None => RawRecord { time: time.into(), text: event.text, ..RawRecord::default() },
     };
-    found.has_invalid_time |= envelope.get("time").is_some();
+    if found.time == Time::Absent && envelope.get("time").is_some() {
+        found.time = Time::Invalid;
+    }
     Ok(enveloped(found, envelope, gather.preset))
 }
 
@@ -49,14 +54,19 @@ pub(super) fn events(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
 
 /// Raw text is read as a file is.
 pub(super) fn raw(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
-    let mut reader = Reader::new(Manner::Any, gather.moment);
+    let mut reader = Reader::new(Manner::Any, gather.moment().clone());
+    let mut survey = Some(Reader::new(Manner::Any, gather.moment().clone()));
     reader.feed(body.clone());
     reader.end();
     while let Some(read) = reader.next_entry() {
-        let found = read.map(|Entry { time, has_strange_time, text, labels, mut fields, .. }| {
-            fields.extend(labels);
-            let found = Found { time, has_invalid_time: has_strange_time, text, fields, ..Found::default() };
-            enveloped(found, Document::default(), gather.preset)
+        let is_ambiguous = read.as_ref().is_ok_and(|entry| entry.record.time.is_ambiguous());
+        if let Some(survey) = survey.take_if(|_| is_ambiguous) {
+            gather.normalizer.date_order =
+                survey.survey_dates(DateEvidence::default(), [body.clone()].into_iter()).order();
+        }
+        let found = read.map(|Entry { mut record, .. }| {
+            record.fields.append(&mut record.labels);
+            enveloped(record, Document::default(), gather.preset)
         });
         gather.take(found.map_err(|refused| refused.why.into())).map(drop)?;
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::judge::{self, Judge, SERVICE_LABELS, SERVICE_NAME};
+use super::judge::{self, Judge};
 use super::{Intake, ProtocolError, RefusalReason};
 use crate::label::Labels;
+use crate::normalize::SERVICE_NAME;
 use crate::record::{StreamRecords, Text};
 
 /// The streams of the body in the order they came up.
@@ -28,8 +29,7 @@ impl Streams {
         labels: &[(Text, Text)],
         service: Option<&Text>,
     ) -> Result<Result<usize, RefusalReason>, ProtocolError> {
-        let is_named = || labels.iter().any(|(name, _)| SERVICE_LABELS.contains(&name.as_str()));
-        let service = service.filter(|_| !is_named()).map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
+        let service = service.map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
         std::mem::swap(&mut self.sent, &mut self.sent_before);
         self.sent.clear();
         for text in labels.iter().chain(&service).flat_map(|(name, value)| [name, value]) {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::judge::SERVICE_NAME;
 use super::*;
 use crate::label::Labels;
 use crate::limits::{JSON_DEPTH_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX};
+use crate::normalize::SERVICE_NAME;
 use crate::record::Record;
 
 /// The messages as another implementation of protobuf writes them.

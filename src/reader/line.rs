@@ -1,102 +1,142 @@
-//! Lines of text: the time that one begins with, and what a container runtime puts before it. All else stays in the text.
+//! Lines of text: their timestamp, and the prefix that a container runtime adds. Everything else stays in the text.
 
-use super::Entry;
 use super::parts::Part;
+use super::trace::Shape;
+use crate::normalize::{RawRecord, SEVERITIES, time_of_value, without_colors_at_start};
 use crate::record::Text;
-use crate::time::{MONTHS, Moment};
+use crate::time::{MONTHS, Moment, Time};
 
-/// How far into a line its time may stand in brackets, as in access logs.
-const BRACKET_WITHIN: usize = 256;
-/// The severities of syslog, by number.
-pub(crate) const SEVERITIES: [&str; 8] =
-    ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
+/// How far into a line its timestamp may start.
+const SEARCHED_BYTES: usize = 256;
+/// How many header words may precede a timestamp that has no brackets and no key.
+const WORDS_BEFORE_MAX: usize = 3;
 
-/// A line as it was read.
-#[derive(Debug)]
-pub(super) struct Read {
-    pub(super) entry: Entry,
-    /// Where a runtime wrote it.
-    pub(super) part: Option<Part>,
-}
-
-pub(super) fn read(text: Text, moment: &Moment) -> Read {
-    let line = text.as_str();
-    let found = moment.read_start(line.as_bytes());
-    if let Some((time, length)) = found
-        && let Some((output, is_last, rest)) = container(&line[length..])
-    {
-        let output = Text::from_static(output);
-        let fields = vec![(Text::from_static("stream"), output.clone())];
-        let text = line[line.len() - rest.len()..].into();
-        let entry = Entry { time: Some(time), text, fields, ..Entry::default() };
-        return Read { entry, part: Some(Part { output, is_last }) };
+/// Reads a line. Also says which part of a line it is, if a container runtime wrote it.
+pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
+    let (line, mut record) = (text.as_bytes(), RawRecord::default());
+    match moment.parse_start(line) {
+        Some((time, length)) => {
+            record.time = time;
+            if let Some((part, rest)) = container(&line[length..]) {
+                record.field("stream", Some(part.output.clone()));
+                record.text = Text::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
+                return (record, Some(part));
+            }
+        }
+        None => {
+            let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
+            record.field("severity", severity.map(Text::from_static));
+            record.time = search(rest, moment).unwrap_or_default();
+        }
     }
-    let mut fields = Vec::new();
-    let time = found.map(|(time, _)| time).or_else(|| {
-        let (priority, rest) = priority(line).map_or((None, line), |(priority, rest)| (Some(priority), rest));
-        fields.extend(priority.map(|severity| (Text::from_static("severity"), Text::from_static(severity))));
-        within(rest, moment)
-    });
-    Read { entry: Entry { time, text, fields, ..Entry::default() }, part: None }
+    record.text = text;
+    (record, None)
 }
 
-/// ` stdout F text`, as container runtimes write behind the time: the output, whether the line ends here, and the text.
-fn container(rest: &str) -> Option<(&'static str, bool, &str)> {
-    let rest = rest.strip_prefix(' ')?;
-    let outputs = ["stdout", "stderr"].into_iter();
-    let (output, rest) =
-        outputs.filter_map(|output| Some((output, rest.strip_prefix(output)?.strip_prefix(' ')?))).next()?;
-    let (tags, text) = rest.split_once(' ').unwrap_or((rest, ""));
-    match tags.split(':').next() {
-        Some("F") => Some((output, true, text)),
-        Some("P") => Some((output, false, text)),
-        _ => None,
-    }
-}
-
-/// `<165>`, with the version that may follow: the severity, and the rest.
-fn priority(line: &str) -> Option<(&'static str, &str)> {
-    let (number, rest) = line.strip_prefix('<')?.split_once('>')?;
-    let number: u8 = number.parse().ok().filter(|number| *number < 192)?;
-    Some((SEVERITIES[usize::from(number & 7)], rest.strip_prefix("1 ").unwrap_or(rest)))
-}
-
-/// The time of a line that begins with something else: with colours, with a name, with a letter as klog does, or in brackets.
-fn within(line: &str, moment: &Moment) -> Option<i64> {
-    let line = uncoloured(line.as_bytes());
-    let start = |text: &[u8]| moment.read_start(text).map(|(time, _)| time);
-    let bracket = || {
-        let at = memchr::memchr(b'[', &line[..line.len().min(BRACKET_WITHIN)])?;
-        start(&line[at + 1..])
+/// ` stdout F text`, as container runtimes write after the time.
+fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
+    let (output, rest) = match rest.strip_prefix(b" std")? {
+        [b'o', b'u', b't', b' ', rest @ ..] => ("stdout", rest),
+        [b'e', b'r', b'r', b' ', rest @ ..] => ("stderr", rest),
+        _ => return None,
     };
-    start(line).or_else(|| named(line, moment)).or_else(|| klog(line, moment)).or_else(bracket)
+    let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
+    let ([flag @ (b'F' | b'P')] | [flag @ (b'F' | b'P'), b':', ..]) = &rest[..end] else { return None };
+    Some((Part { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
 }
 
-/// `time="2026-12-21T20:00:00Z" level=info ..`: pairs, of which the first is the time.
-fn named(line: &[u8], moment: &Moment) -> Option<i64> {
-    let value = [&b"time="[..], b"ts=", b"timestamp="].iter().find_map(|name| line.strip_prefix(*name))?;
-    let (value, ends) = value.strip_prefix(b"\"").map_or((value, b' '), |value| (value, b'"'));
-    let value = value.split(|byte| *byte == ends).next()?;
-    moment.read(std::str::from_utf8(value).ok()?)
+/// `<165>`, with the version that may follow. Returns the severity and the rest.
+fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
+    let rest = line.strip_prefix(b"<")?;
+    let digits = rest.iter().take(4).position(|byte| *byte == b'>')?;
+    let number: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok().filter(|number| *number < 192)?;
+    let rest = &rest[digits + 1..];
+    Some((SEVERITIES[usize::from(number & 7)], rest.strip_prefix(b"1 ").unwrap_or(rest)))
 }
 
-/// Without the colours that it begins with.
-fn uncoloured(mut bytes: &[u8]) -> &[u8] {
-    while let Some(rest) = bytes.strip_prefix(b"\x1b[") {
-        let Some(end) = rest.iter().position(|byte| *byte == b'm') else { break };
-        bytes = &rest[end + 1..];
+/// Finds the timestamp of a line. A date in the middle of a sentence is not one.
+pub(super) fn search(line: &[u8], moment: &Moment) -> Option<Time> {
+    let line = without_colors_at_start(line);
+    // W3C logs are in UTC.
+    if let Some(date) = line.strip_prefix(b"#Date: ") {
+        return at_start(date, &Moment::utc(moment.now));
     }
-    bytes
+    let searched = &line[..line.len().min(SEARCHED_BYTES)];
+    let marked = |at: usize| match line[at] {
+        b'[' => at_start(&line[at + 1..], moment).or_else(|| unix_time(&line[1..], moment).filter(|_| at == 0)),
+        _ => of_key(&line[..at], &line[at + 1..], moment),
+    };
+    let time = after_header(line, moment)
+        .or_else(|| klog(line, moment))
+        .or_else(|| unix_time(line, moment))
+        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
+    // The message of an exception may quote any date.
+    time.filter(|_| !matches!(Shape::of(line), Shape::Header | Shape::Cause | Shape::Uncaught))
+}
+
+fn at_start(text: &[u8], moment: &Moment) -> Option<Time> {
+    moment.parse_start(text).map(|(time, _)| time)
+}
+
+/// `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`
+fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
+    const PLAIN_WORDS: [&str; 12] =
+        ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
+    let mut rest = line;
+    for _ in 0..=WORDS_BEFORE_MAX {
+        if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), moment) {
+            return Some(time);
+        }
+        let length =
+            rest.iter().take(SEARCHED_BYTES).position(|byte| matches!(byte, b' ' | b'\t' | b',' | b';' | b'|'))?;
+        let word = &rest[..length];
+        let bare = word.strip_suffix(b":").unwrap_or(word);
+        let is_prose =
+            bare.iter().all(u8::is_ascii_alphabetic) && bare.iter().any(u8::is_ascii_lowercase) && rest[length] == b' ';
+        let is_known =
+            || word == b"Time:" || PLAIN_WORDS.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
+        // An indented line or a `key: value` line belongs to a dump, whose dates are data.
+        if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known() {
+            return None;
+        }
+        rest = without_colors_at_start(rest[length + 1..].trim_ascii_start());
+    }
+    None
+}
+
+/// `1797883200.123` as Squid and auditd write it, or `1797883200]` as Nagios does. Ten digits alone may be any number.
+fn unix_time(text: &[u8], moment: &Moment) -> Option<Time> {
+    matches!(text.get(10)?, b'.' | b']').then_some(())?;
+    let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
+    let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, moment).nanos()?;
+    (!moment.is_ahead(nanos)).then_some(Time::At(nanos))
+}
+
+/// The timestamp of a logfmt pair, given what stands before and after its `=`.
+fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
+    let mut words = before.rsplit(|byte| *byte == b' ');
+    let key = words.next()?;
+    if key == b"msg" {
+        return unix_time(value.strip_prefix(b"audit(")?, moment);
+    }
+    let is_key = matches!(key, b"time" | b"ts" | b"timestamp" | b"t" | b"@timestamp");
+    (is_key && memchr::memchr_iter(b'"', before).count() % 2 == 0).then_some(())?;
+    let (value, end) = value.strip_prefix(b"\"").map_or((value, b' '), |value| (value, b'"'));
+    let text = std::str::from_utf8(value.split(|byte| *byte == end).next()?).ok()?;
+    // FortiOS writes `date=2026-12-21 time=20:00:00`.
+    let date = words.next().and_then(|word| std::str::from_utf8(word.strip_prefix(b"date=")?).ok());
+    let time = date.map_or_else(|| time_of_value(text, moment), |date| moment.parse(&format!("{date} {text}")));
+    time.is_readable().then_some(time).or_else(|| at_start(value, moment))
 }
 
 /// `I1221 20:00:00.123456       7 main.go:12] text`, as parts of Kubernetes write.
-fn klog(line: &[u8], moment: &Moment) -> Option<i64> {
-    let (level, date) = (line.first()?, std::str::from_utf8(line.get(1..5)?).ok()?);
-    if !b"IWEF".contains(level) || !date.bytes().all(|byte| byte.is_ascii_digit()) {
+fn klog(line: &[u8], moment: &Moment) -> Option<Time> {
+    let (level, date) = (line.first()?, line.get(1..5)?);
+    if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let (month, day) = date.split_at(2);
+    let (month, day) = std::str::from_utf8(date).ok()?.split_at(2);
     let month = std::str::from_utf8(*MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?).ok()?;
     let clock = line.get(5..)?.strip_prefix(b" ")?.split(|byte| *byte == b' ').next()?;
-    moment.read(&format!("{month} {day} {}", std::str::from_utf8(clock).ok()?))
+    Some(moment.parse(&format!("{month} {day} {}", std::str::from_utf8(clock).ok()?)))
 }

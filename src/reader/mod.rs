@@ -9,36 +9,45 @@
 //! {"log": "text\n", "stream": "stdout", "time": "2026-12-21T20:00:00.1Z"}
 //! ```
 //!
-//! The text of a record stays as it is, but for what a runtime put around it. What is not its time, its text or a label is a field, and
-//! none is dropped. A time that is not understood is a field as well. What cannot be read is said, with its line. An object
-//! that breaks off is read line by line, so it costs no record after it.
+//! A file may also be a table (`table.rs`) or an export that wraps its records (`wrapper.rs`), and its stack traces are joined
+//! (`multiline.rs`).
 //!
-//! It is fed piece by piece, and holds no more than the record that it is in. It does not know where records come from or go.
+//! The reader only extracts values; [`crate::normalize`] decides what they mean. The text of a record stays as it is, except for what
+//! a runtime put around it. What cannot be read is reported with its line. An object that breaks off is read line by line, so it costs
+//! no record after it.
+//!
+//! The reader is fed piece by piece, and holds only the records that are not complete yet.
 
-mod encoding;
-pub(crate) mod json;
+mod cells;
+mod columns;
 mod line;
+mod multiline;
 mod nesting;
 mod object;
 mod parts;
 mod split;
+mod table;
 #[cfg(test)]
 mod tests;
+mod trace;
+mod wrapper;
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use bytes::Bytes;
 
-pub(crate) use self::encoding::text as line_text;
-pub use self::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
-pub(crate) use self::line::SEVERITIES;
-pub(crate) use self::object::{is_time_name, mended, text_and_time};
+use self::multiline::Joiner;
+pub use self::multiline::Multiline;
 use self::parts::{Part, Parts};
 use self::split::{Form, Piece, Splitter};
+use self::table::{Output, Table};
+use crate::encoding;
+pub use crate::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
 use crate::limits::LINE_BYTES_MAX;
+use crate::normalize::RawRecord;
 use crate::record::Text;
-use crate::time::Moment;
+use crate::time::{DateEvidence, Moment, Time};
 
 /// What a record is read as.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,16 +68,8 @@ pub enum Manner {
 pub struct Entry {
     /// The line it began in, from 1.
     pub line: usize,
-    /// Nanoseconds since the Unix epoch; `None` where no time came with it, or none that is understood.
-    pub time: Option<i64>,
-    /// Whether a time came with it that is not understood; it is among the fields.
-    pub has_strange_time: bool,
-    /// The text. It may be longer than a line may be: the caller cuts or refuses it.
-    pub text: Text,
-    /// What stood in `labels`.
-    pub labels: Vec<(Text, Text)>,
-    /// Everything else, in the order it stood.
-    pub fields: Vec<(Text, Text)>,
+    /// What was extracted from it.
+    pub record: RawRecord,
 }
 
 /// Something that is no record.
@@ -104,29 +105,78 @@ impl fmt::Display for Refused {
     }
 }
 
+/// How a file is read, beyond what a request body gets.
+#[derive(Clone, Debug, Default)]
+pub struct FileOptions {
+    /// Which lines are joined.
+    pub multiline: Multiline,
+    /// Whether the file is known to be a table. Otherwise its header must be convincing.
+    pub is_table: bool,
+}
+
 /// Reads one file or body.
 #[derive(Debug)]
 pub struct Reader {
     manner: Manner,
     moment: Moment,
+    is_explicit: bool,
     splitter: Splitter,
+    table: Option<Table>,
     parts: Parts,
-    /// The time of the last line of text that had one: the lines of a stack trace have that of their first.
-    last: Option<i64>,
+    joiner: Joiner,
+    /// The time of the last line of text that had one. A line without a time inherits it.
+    last: Time,
     found: VecDeque<Result<Entry, Refused>>,
 }
 
 impl Reader {
-    /// A reader at the start of a text. `moment` says what times leave out.
+    /// A reader at the start of a request body.
     pub fn new(manner: Manner, moment: Moment) -> Self {
         Self {
             manner,
             moment,
+            is_explicit: false,
             splitter: Splitter::new(manner),
+            table: None,
             parts: Parts::default(),
-            last: None,
+            joiner: Joiner::new(Multiline::Off),
+            last: Time::Absent,
             found: VecDeque::new(),
         }
+    }
+
+    /// The same for `/api/v1/records`, which keeps what its sender says: see [`crate::normalize::Source::is_explicit`].
+    pub fn explicit(manner: Manner, moment: Moment) -> Self {
+        Self { is_explicit: true, ..Self::new(manner, moment) }
+    }
+
+    /// A reader at the start of a file. [`Manner::Text`] joins no lines and knows no tables.
+    pub fn of_file(manner: Manner, moment: Moment, options: FileOptions) -> Self {
+        let mut reader = Self::new(manner, moment);
+        if manner != Manner::Text {
+            reader.splitter.unwraps = true;
+            reader.joiner = Joiner::new(options.multiline);
+            reader.table = (manner == Manner::Any).then(|| Table::new(options.is_table));
+        }
+        reader
+    }
+
+    /// Makes a new reader start in the middle of a file. `earlier` has read the start of that file, where a table has its header.
+    pub fn resume_after(&mut self, mut earlier: Self) {
+        while earlier.next_entry().is_some() {}
+        self.table = earlier.table.map(Table::resumed);
+    }
+
+    /// Reads a whole text only to add what its dates say about their order.
+    pub fn survey_dates(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
+        for piece in pieces.map(Some).chain([None]) {
+            match piece {
+                Some(piece) => self.feed(piece),
+                None => self.end(),
+            }
+            std::iter::from_fn(|| self.next_entry()).flatten().for_each(|entry| evidence.add(entry.record.time));
+        }
+        evidence
     }
 
     /// The next bytes. What came before must have been taken. The first piece tells the encoding, better the longer it is.
@@ -139,14 +189,31 @@ impl Reader {
         self.splitter.end();
     }
 
+    /// Everything that was written so far has been read. A later line without a time is new, and inherits none.
+    pub fn caught_up(&mut self) {
+        self.last = Time::Absent;
+    }
+
+    /// The writer has been quiet for a while, so the lines that wait for a continuation are complete.
+    pub fn pause(&mut self) {
+        self.flush(false);
+        self.caught_up();
+    }
+
     /// It is later than when the reader was made.
     pub fn is_now(&mut self, now: i64) {
         self.moment.now = now;
     }
 
-    /// Whether something has begun that may go on: a line without its end, or a part of one.
+    /// Whether something has begun that may go on: a line without its end, a part of one, or a wrapper.
     pub fn has_begun(&self) -> bool {
-        self.splitter.has_begun() || !self.parts.is_empty()
+        self.splitter.has_begun() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
+    }
+
+    /// How many of the last whole lines wait for a continuation.
+    pub fn lines_held(&self) -> usize {
+        let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(Table::first_line)).min();
+        first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
     /// Whether an object broke off, and was read as lines.
@@ -163,64 +230,111 @@ impl Reader {
             match self.splitter.next() {
                 Some(piece) => self.read(piece),
                 None if self.splitter.is_over() => {
-                    let entry = self.parts.take_any()?;
-                    self.found.push_back(Ok(entry));
+                    self.flush(true);
+                    return self.found.pop_front();
                 }
                 None => return None,
             }
         }
     }
 
+    fn flush(&mut self, is_end: bool) {
+        self.with_table(|table, moment, out| table.flush(is_end, moment, out));
+        while is_end && let Some((entry, output)) = self.parts.take_any() {
+            self.take_of_container(entry, output);
+        }
+        self.joiner.flush(&mut self.found);
+    }
+
+    fn with_table(&mut self, step: impl FnOnce(&mut Table, &Moment, &mut Vec<Output>)) {
+        let (Some(table), mut outputs) = (&mut self.table, Vec::new()) else { return };
+        step(table, &self.moment, &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Row(entry) => self.emit(Ok(entry)),
+                Output::Other(line, text) => self.read_record(line, text.buffer(), Form::Lines),
+            }
+        }
+    }
+
     fn read(&mut self, piece: Piece) {
         let Piece { line, bytes, is_cut, form } = piece;
-        if is_cut {
-            // Its length is what tells the caller that it is incomplete. Leading zero bytes can make it short.
-            let text = encoding::text(&bytes);
-            if text.len() <= LINE_BYTES_MAX {
-                return self.found.push_back(Err(Refused { line, column: None, why: Why::TooLong }));
-            }
-            let time = line::read(text.clone(), &self.moment).entry.time.or(self.last);
-            return self.take(Entry { line, time, text, ..Entry::default() }, None);
+        if !is_cut && form == Form::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
+            return self.with_table(|table, moment, out| table.push((line, encoding::text(&bytes)), moment, out));
         }
+        if self.table.as_ref().is_some_and(|table| table.first_line().is_some()) {
+            self.flush(false);
+        }
+        if !is_cut {
+            return self.read_record(line, &bytes, form);
+        }
+        // Its length is what tells the caller that it is incomplete. Leading zero bytes can make it short.
+        let text = encoding::text(&bytes);
+        if text.len() <= LINE_BYTES_MAX {
+            return self.emit(Err(Refused { line, column: None, why: Why::TooLong }));
+        }
+        let time = Some(line::read(text.clone(), &self.moment).0.time).filter(|time| *time != Time::Absent);
+        self.emit(Ok(Entry {
+            line,
+            record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
+        }));
+    }
+
+    fn read_record(&mut self, line: usize, bytes: &Bytes, form: Form) {
         let is_object = form == Form::Objects || bytes.trim_ascii_start().starts_with(b"{");
         if self.manner == Manner::First {
             self.manner = if is_object { Manner::Json } else { Manner::Text };
         }
-        if self.manner == Manner::Text || self.manner == Manner::Any && !is_object {
-            return self.read_text(line, encoding::text(&bytes));
+        if self.manner == Manner::Text
+            || self.manner == Manner::Any && (!is_object || self.joiner.is_continued_by(bytes))
+        {
+            return self.read_text(line, encoding::text(bytes));
         }
-        match object::read(&bytes, &self.moment) {
-            Ok(object) => {
-                let part = object.part;
-                self.take(Entry { line, ..object.entry }, part);
+        match object::read(bytes, &self.moment, self.is_explicit) {
+            Ok((record, Some(part))) => self.take_part(Entry { line, record }, part),
+            Ok((mut record, None)) => {
+                if let shared @ [_, ..] = self.splitter.shared_fields() {
+                    record.fields.splice(..0, shared.iter().cloned());
+                }
+                self.emit(Ok(Entry { line, record }));
             }
-            Err(_) if self.manner == Manner::Any => {
-                self.read_text(line, encoding::text(&bytes));
-            }
+            Err(_) if self.manner == Manner::Any => self.read_text(line, encoding::text(bytes)),
             Err(column) => {
                 let column = (form == Form::Lines).then_some(column);
-                self.found.push_back(Err(Refused { line, column, why: Why::Malformed }));
+                self.emit(Err(Refused { line, column, why: Why::Malformed }));
             }
         }
     }
 
     fn read_text(&mut self, line: usize, text: Text) {
-        let read = line::read(text, &self.moment);
-        // Lines that a runtime wrote have times of their own.
-        if read.part.is_none() {
-            self.last = read.entry.time.or(self.last);
+        let (mut record, part) = line::read(text, &self.moment);
+        if let Some(part) = part {
+            return self.take_part(Entry { line, record }, part);
         }
-        self.take(Entry { line, time: read.entry.time.or(self.last), ..read.entry }, read.part);
+        let is_timed = record.time != Time::Absent;
+        if is_timed {
+            self.last = record.time;
+        } else {
+            record.time = self.last;
+        }
+        self.joiner.push(multiline::Line { entry: Entry { line, record }, is_timed, output: None }, &mut self.found);
     }
 
-    fn take(&mut self, entry: Entry, part: Option<Part>) {
-        let entry = match part {
-            None => entry,
-            Some(part) => match self.parts.join(entry, part) {
-                Some(whole) => whole,
-                None => return,
-            },
-        };
-        self.found.push_back(Ok(entry));
+    fn take_part(&mut self, entry: Entry, part: Part) {
+        if let Some(whole) = self.parts.join(entry, &part) {
+            self.take_of_container(whole, part.output);
+        }
+    }
+
+    fn take_of_container(&mut self, entry: Entry, output: Text) {
+        let text = entry.record.text.as_bytes();
+        let is_timed = text.starts_with(b"{") || line::search(text, &self.moment).is_some();
+        self.joiner.push(multiline::Line { entry, is_timed, output: Some(output) }, &mut self.found);
+    }
+
+    /// Emits something that is never joined, after the lines before it.
+    fn emit(&mut self, found: Result<Entry, Refused>) {
+        self.joiner.flush(&mut self.found);
+        self.found.push_back(found);
     }
 }

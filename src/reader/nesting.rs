@@ -32,6 +32,11 @@ impl Nesting {
         self.depth > 0
     }
 
+    /// Starts within an object, after the list that is one of its members.
+    pub(super) fn resume_object(&mut self) {
+        *self = Self { depth: 1, objects: 1, last: b']', ..Self::default() };
+    }
+
     /// Takes the next byte. The first must be `{`.
     #[inline]
     pub(super) fn step(&mut self, byte: u8) -> Step {
@@ -63,7 +68,7 @@ impl Nesting {
     fn may_follow(&self, byte: u8) -> bool {
         match self.last {
             b'{' | b',' if self.objects & 1 == 1 => b"\"}".contains(&byte),
-            b'[' | b',' | b':' => byte.is_ascii_digit() || b"\"{[]-tfn".contains(&byte),
+            b'[' | b',' | b':' => byte.is_ascii_digit() || b"\"{[]-tfnNI".contains(&byte),
             _ => b",:}]".contains(&byte),
         }
     }

@@ -25,28 +25,29 @@ impl Parts {
     }
 
     /// Adds a part; answers the line where it is whole. It has the time and the fields of its first part.
-    pub(super) fn join(&mut self, entry: Entry, part: Part) -> Option<Entry> {
+    pub(super) fn join(&mut self, entry: Entry, part: &Part) -> Option<Entry> {
         let Some((_, text)) = self.0.get_mut(&part.output) else {
             if part.is_last {
                 return Some(entry);
             }
-            let text = entry.text.as_str().to_owned();
-            self.0.insert(part.output, (entry, text));
+            let text = entry.record.text.as_str().to_owned();
+            self.0.insert(part.output.clone(), (entry, text));
             return None;
         };
         // A line that is too long is cut or refused later, so the rest of it is not needed.
         if text.len() <= LINE_BYTES_MAX {
-            text.push_str(entry.text.as_str());
+            text.push_str(entry.record.text.as_str());
         }
         if part.is_last { self.0.remove(&part.output).map(whole) } else { None }
     }
 
-    /// A line whose end never came.
-    pub(super) fn take_any(&mut self) -> Option<Entry> {
-        self.0.pop_first().map(|(_, begun)| whole(begun))
+    /// A line whose end never came, and its output.
+    pub(super) fn take_any(&mut self) -> Option<(Entry, Text)> {
+        self.0.pop_first().map(|(output, begun)| (whole(begun), output))
     }
 }
 
-fn whole((entry, text): (Entry, String)) -> Entry {
-    Entry { text: text.into(), ..entry }
+fn whole((mut entry, text): (Entry, String)) -> Entry {
+    entry.record.text = text.into();
+    entry
 }

@@ -5,9 +5,12 @@ use std::mem;
 use bytes::Bytes;
 
 use super::Manner;
-use super::encoding::Decoder;
 use super::nesting::{Nesting, Step};
+use super::wrapper::{self, NoOpening};
+use crate::encoding::Decoder;
 use crate::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
+use crate::normalize::Pairs;
+use crate::record::Text;
 
 /// What holds a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +59,15 @@ pub(super) struct Piece {
     pub(super) form: Form,
 }
 
+/// Where the splitter is in an object that wraps a list of records.
+#[derive(Debug)]
+enum Wrapper {
+    /// In the list. These are the fields that its records share.
+    List(Pairs),
+    /// After the list.
+    Rest,
+}
+
 #[derive(Debug)]
 pub(super) struct Splitter {
     manner: Manner,
@@ -77,6 +89,9 @@ pub(super) struct Splitter {
     /// Whether the text is one JSON array.
     is_list: bool,
     is_end: bool,
+    /// Whether wrappers are recognized.
+    pub(super) unwraps: bool,
+    wrapper: Option<Wrapper>,
 }
 
 impl Splitter {
@@ -96,6 +111,8 @@ impl Splitter {
             has_recovered: false,
             is_list: false,
             is_end: false,
+            unwraps: false,
+            wrapper: None,
         }
     }
 
@@ -119,7 +136,23 @@ impl Splitter {
     }
 
     pub(super) fn has_begun(&self) -> bool {
-        !self.begun.is_empty() || self.at < self.fed.len() || !self.broken.0.is_empty()
+        let rest = &self.fed[self.at..];
+        let rest = if self.form.is_none() { rest.trim_ascii_start() } else { rest };
+        !self.begun.is_empty() || !rest.is_empty() || !self.broken.0.is_empty()
+    }
+
+    pub(super) fn is_in_wrapper(&self) -> bool {
+        self.wrapper.is_some()
+    }
+
+    /// The fields that the last piece has from its wrapper.
+    pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
+        if let Some(Wrapper::List(shared)) = &self.wrapper { shared } else { &[] }
+    }
+
+    /// The number of the line that is read next.
+    pub(super) fn line(&self) -> usize {
+        self.line
     }
 
     pub(super) fn has_recovered(&self) -> bool {
@@ -134,18 +167,45 @@ impl Splitter {
         if let Some(piece) = self.next_of_broken() {
             return Some(piece);
         }
-        let form = match self.form {
-            Some(form) => form,
-            None => {
-                let text = &self.fed[self.at..];
-                self.is_list = text.trim_ascii_start().starts_with(b"[");
-                *self.form.insert(Form::of(text, self.manner, self.is_end)?)
+        loop {
+            let piece = match self.form.or_else(|| self.decide_form())? {
+                Form::Lines => return self.next_line(),
+                Form::Objects => self.next_object()?,
+            };
+            if !matches!(self.wrapper, Some(Wrapper::Rest)) {
+                return Some(piece);
             }
-        };
-        match form {
-            Form::Lines => self.next_line(),
-            Form::Objects => self.next_object(),
+            // Another wrapper may follow, as in files that were concatenated.
+            (self.wrapper, self.form) = (None, None);
+            if piece.form == Form::Lines {
+                return Some(piece);
+            }
+            let members = piece.bytes[1..].trim_ascii_start();
+            let bytes = [b"{", members.strip_prefix(b",").unwrap_or(members)].concat().into();
+            if piece.is_cut || wrapper::has_data(&bytes) {
+                return Some(Piece { bytes, ..piece });
+            }
         }
+    }
+
+    /// `None` if that takes more of the text.
+    fn decide_form(&mut self) -> Option<Form> {
+        let text = &self.fed[self.at..];
+        let searched = &text[..text.len().min(READ_BYTES_MAX)];
+        match if self.unwraps { wrapper::opening(searched) } else { Err(NoOpening::Never) } {
+            Ok(opening) => {
+                self.line += memchr::memchr_iter(b'\n', &text[..opening.length]).count();
+                self.at += opening.length;
+                (self.wrapper, self.is_list, self.form) =
+                    (Some(Wrapper::List(opening.shared)), true, Some(Form::Objects));
+            }
+            Err(NoOpening::Yet) if !self.is_end && text.len() < READ_BYTES_MAX => {}
+            Err(NoOpening::Yet | NoOpening::Never) => {
+                self.is_list = text.trim_ascii_start().starts_with(b"[");
+                self.form = Form::of(text, self.manner, self.is_end);
+            }
+        }
+        self.form
     }
 
     /// The next line that is not blank.
@@ -180,6 +240,12 @@ impl Splitter {
             match self.fed.get(self.at) {
                 None => return None,
                 Some(b'{') => {}
+                // The members after the list are read as an object of their own.
+                Some(b']') if self.wrapper.is_some() => {
+                    (self.wrapper, self.at) = (Some(Wrapper::Rest), self.at + 1);
+                    self.nesting.resume_object();
+                    self.keep(b"{");
+                }
                 Some(_) => return self.next_line(),
             }
         }
@@ -235,7 +301,7 @@ impl Splitter {
     /// Skips all white space: a blank line here would be no line, and what follows it is an object again.
     fn skip_between(&mut self) {
         // After a broken object the lines may be plain text, which keeps its brackets.
-        let signs: &[u8] = if self.has_recovered && !self.is_list { b"," } else { b",[]" };
+        let signs: &[u8] = if self.wrapper.is_some() || self.has_recovered && !self.is_list { b"," } else { b",[]" };
         let is_between = |byte: &&u8| byte.is_ascii_whitespace() || signs.contains(byte);
         while let Some(byte) = self.fed.get(self.at).filter(is_between) {
             self.line += usize::from(*byte == b'\n');

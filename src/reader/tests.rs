@@ -10,7 +10,10 @@ fn moment() -> Moment {
 }
 
 fn read_in(manner: Manner, text: &[u8], piece: usize) -> Vec<Result<Entry, Refused>> {
-    let mut reader = Reader::new(manner, moment());
+    read_with(Reader::of_file(manner, moment(), FileOptions::default()), text, piece)
+}
+
+fn read_with(mut reader: Reader, text: &[u8], piece: usize) -> Vec<Result<Entry, Refused>> {
     let mut found = Vec::new();
     for piece in text.chunks(piece.max(1)) {
         reader.feed(Bytes::copy_from_slice(piece));
@@ -28,8 +31,8 @@ fn entries(text: impl AsRef<[u8]>) -> Vec<Entry> {
 
 /// Text, time and fields, as a test names them.
 fn shown(entry: &Entry) -> (String, Option<i64>, Vec<(String, String)>) {
-    let fields = entry.fields.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
-    (entry.text.as_str().to_owned(), entry.time.map(|time| time - AT), fields.collect())
+    let fields = entry.record.fields.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
+    (entry.record.text.as_str().to_owned(), entry.record.time.nanos().map(|time| time - AT), fields.collect())
 }
 
 #[track_caller]
@@ -53,9 +56,9 @@ fn an_object_has_its_time_its_text_and_every_other_field() {
         r#"{"msg":"x","err":{"stack":"at f"},"ids":[4,5],"no":null}"#,
         "x",
         None,
-        &[("err", r#"{"stack":"at f"}"#), ("ids", "[4,5]")],
+        &[("err.stack", "at f"), ("ids", "[4,5]")],
     );
-    one(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log", r#"{"level":"info"}"#)]);
+    one(r#"{"log":{"level":"info"},"event":"started"}"#, "started", None, &[("log.level", "info")]);
     one(r#"{"a":1}"#, r#"{"a":1}"#, None, &[]);
     one(r#"{"t":{"$date":"2026-12-21T20:00:00.001Z"},"s":"I","msg":"x"}"#, "x", Some(1_000_000), &[("s", "I")]);
     one(
@@ -69,10 +72,10 @@ fn an_object_has_its_time_its_text_and_every_other_field() {
 #[test]
 fn a_time_that_is_not_understood_is_a_field_and_is_said() {
     let found = entries(r#"{"time":"yesterday","msg":"x"}"#);
-    assert!(found[0].has_strange_time && found[0].time.is_none());
+    assert!(found[0].record.time == Time::Invalid);
     assert_eq!(shown(&found[0]).2, [("time".to_owned(), "yesterday".to_owned())]);
     let found = entries(r#"{"time":"yesterday","ts":1797883200,"msg":"x"}"#);
-    assert!(!found[0].has_strange_time && found[0].time == Some(AT));
+    assert!(found[0].record.time == Time::At(AT));
 }
 
 #[test]
@@ -82,7 +85,7 @@ fn numbers_and_what_is_nested_stay_as_they_are_written() {
         ("version", "1.10"),
         ("id", "123456789012345678901234567890"),
         ("n", "-1.5e3"),
-        ("in", r#"{"a":[1.0,"é \"q\""]}"#),
+        ("in.a", r#"[1.0,"é \"q\""]"#),
     ];
     one(line, "x", None, &fields);
 }
@@ -90,7 +93,7 @@ fn numbers_and_what_is_nested_stay_as_they_are_written() {
 #[test]
 fn labels_are_apart_from_fields_and_have_names_that_labels_may_have() {
     let found = entries(r#"{"msg":"x","labels":{"app.kubernetes.io/name":"shop","n":3}}"#);
-    let labels: Vec<_> = found[0].labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let labels: Vec<_> = found[0].record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     assert_eq!(labels, [("app_kubernetes_io_name", "shop"), ("n", "3")]);
     one(r#"{"msg":"x","labels":"a,b"}"#, "x", None, &[("labels", "a,b")]);
 }
@@ -108,6 +111,18 @@ fn lines_have_the_time_that_they_begin_with() {
         ("ts=2026-12-21T20:00:00Z level=info", Some(0)),
         ("ts=1797883200.5 level=info", Some(500_000_000)),
         ("E1221 20:00:00.000001       7 main.go:12] x", Some(1_000)),
+        ("level=info ts=2026-12-21T20:00:00Z msg=x", Some(0)),
+        ("date=2026-12-21 time=20:00:00 devname=fw", Some(0)),
+        ("INFO 2026-12-21 20:00:00,000 started", Some(0)),
+        ("https 2026-12-21T20:00:00Z app/shop", Some(0)),
+        ("type=LOGIN msg=audit(1797883200.000:42): pid=1", Some(0)),
+        ("\"2026-12-21T20:00:00Z\",\"error\"", Some(0)),
+        ("[main] [2026-12-21 20:00:00] x", Some(0)),
+        ("1797883200.250 12 10.0.0.1 TCP_MISS/200", Some(250_000_000)),
+        ("expires 2020-01-01 00:00:00", None),
+        ("level=info time=12 msg=\"since ts=1500000000\"", None),
+        ("java.text.ParseException: bad date [2020-01-01 00:00:00]", None),
+        ("1500000000 bytes were copied", None),
         ("just a line", None),
         ("127.0.0.1 is up", None),
     ] {
@@ -119,12 +134,14 @@ fn lines_have_the_time_that_they_begin_with() {
 }
 
 #[test]
-fn a_stack_trace_has_the_time_of_its_first_line() {
+fn a_line_without_a_time_has_that_of_the_line_before() {
     let found = entries("2026-12-21 20:00:00 boom\r\n\tat f\r\n\r\n2026-12-21 20:00:01 next\n");
-    let times: Vec<_> =
-        found.iter().map(|entry| (entry.line, entry.time.map(|time| (time - AT) / 1_000_000_000))).collect();
+    let times: Vec<_> = found
+        .iter()
+        .map(|entry| (entry.line, entry.record.time.nanos().map(|time| (time - AT) / 1_000_000_000)))
+        .collect();
     assert_eq!(times, [(1, Some(0)), (2, Some(0)), (4, Some(1))]);
-    assert_eq!(found[1].text.as_str(), "\tat f");
+    assert_eq!(found[1].record.text.as_str(), "\tat f");
 }
 
 #[test]
@@ -133,20 +150,21 @@ fn what_a_container_runtime_cut_is_joined() {
     let lines = format!(
         "{stamp} stdout P one, \n{stamp} stderr F between\n{stamp} stdout F and two\n{stamp} stdout F \n{stamp} stdout P cut off"
     );
-    let found: Vec<_> = entries(lines).iter().map(|entry| entry.text.as_str().to_owned()).collect();
+    let found: Vec<_> = entries(lines).iter().map(|entry| entry.record.text.as_str().to_owned()).collect();
     assert_eq!(found, ["between", "one, and two", "", "cut off"]);
     let long = "x".repeat(16 << 10);
     let docker = |log: &str| format!("{{\"log\":\"{log}\",\"stream\":\"stdout\",\"time\":\"{stamp}\"}}\n");
     let found = entries([docker(&long), docker("y\\n"), docker("short\\n"), docker("no end")].concat());
-    let lengths: Vec<_> = found.iter().map(|entry| entry.text.len()).collect();
+    let lengths: Vec<_> = found.iter().map(|entry| entry.record.text.len()).collect();
     assert_eq!(lengths, [long.len() + 1, 5, 6]);
     assert_eq!(shown(&found[1]), ("short".into(), Some(100_000_000), vec![("stream".into(), "stdout".into())]));
 }
 
 #[test]
 fn objects_may_be_in_a_list_or_spread_over_lines() {
-    let texts =
-        |text: &str| entries(text).iter().map(|entry| (entry.line, entry.text.as_str().to_owned())).collect::<Vec<_>>();
+    let texts = |text: &str| {
+        entries(text).iter().map(|entry| (entry.line, entry.record.text.as_str().to_owned())).collect::<Vec<_>>()
+    };
     let want = [(1, "a}".to_owned()), (1, "b".to_owned())];
     assert_eq!(texts(r#"[{"msg":"a}"}, {"msg":"b"}]"#), want);
     let want = [(2, "a\"{".to_owned()), (5, "b".to_owned())];
@@ -180,8 +198,10 @@ fn a_character_that_is_none_costs_no_other() {
 fn a_line_that_is_too_long_keeps_its_start_and_costs_no_other() {
     for long in [LINE_BYTES_MAX + 1, 3 << 20] {
         let text = format!("one\n{}\ntwo", "x".repeat(long));
-        let lengths: Vec<_> =
-            read_in(Manner::Any, text.as_bytes(), 1 << 16).into_iter().map(|read| read.unwrap().text.len()).collect();
+        let lengths: Vec<_> = read_in(Manner::Any, text.as_bytes(), 1 << 16)
+            .into_iter()
+            .map(|read| read.unwrap().record.text.len())
+            .collect();
         assert_eq!(lengths, [3, long.min(crate::limits::READ_BYTES_MAX), 3]);
     }
 }
@@ -193,7 +213,7 @@ fn an_object_that_breaks_off_anywhere_costs_no_line_after_it() {
         for end in 1..whole.len() {
             let text =
                 format!("{before}{}\n{{\"msg\":\"second\"}}\n[INFO] third\n{{\"msg\":\"last\"}}\n", &whole[..end]);
-            let texts: Vec<_> = entries(&text).iter().map(|entry| entry.text.as_str().to_owned()).collect();
+            let texts: Vec<_> = entries(&text).iter().map(|entry| entry.record.text.as_str().to_owned()).collect();
             assert_eq!(
                 texts[usize::from(!before.is_empty())..],
                 [&whole[..end], "second", "[INFO] third", "last"],
@@ -201,6 +221,131 @@ fn an_object_that_breaks_off_anywhere_costs_no_line_after_it() {
             );
         }
     }
+}
+
+fn texts_with(options: FileOptions, text: &str) -> Vec<String> {
+    let found = read_with(Reader::of_file(Manner::Any, moment(), options), text.as_bytes(), 7);
+    found.into_iter().map(|read| read.unwrap().record.text.as_str().to_owned()).collect()
+}
+
+/// Asserts that these records, written one after the other, are read back.
+#[track_caller]
+fn stay_apart(records: &[&str]) {
+    assert_eq!(texts_with(FileOptions::default(), &records.join("\n")), records);
+}
+
+#[test]
+fn a_trace_joins_the_line_that_announces_it_and_no_routine_line() {
+    let java = "java.io.IOException: no disk\nsecond line\n\tat a.B.c(B.java:1)\nCaused by: a.Bad: x\nmore\n\tat d.E.f(E.java:2)\n\t... 3 more";
+    let python = "Traceback (most recent call last):\n  File \"a.py\", line 7\n    f()\nKeyError: 'x'";
+    for trace in [java, python] {
+        stay_apart(&[&format!("2026-12-21 20:00:00 ERROR failed\n{trace}"), "next", "  indented"]);
+        stay_apart(&["2026-12-21 20:00:00 INFO started", trace, trace]);
+    }
+    stay_apart(&["Error: one\n    at f (/a.js:1:2)", "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}", "done"]);
+    stay_apart(&[
+        "ERROR x",
+        "panic: boom\n\ngoroutine 1 [running]:\nmain.main()\n\t/main.go:7 +0x1d\nexit status 2",
+        "again",
+    ]);
+}
+
+#[test]
+fn lines_that_only_resemble_a_trace_stay_separate() {
+    stay_apart(&["ERROR the settings are:", "  a = 1", "  at least one (or two)", "  at 10:30", "a.b.Class: x", "b"]);
+}
+
+#[test]
+fn the_other_output_of_a_container_does_not_break_a_trace() {
+    let lines =
+        ["stderr F a.Bad: x", "stderr F \tat a.B.c(B.java:1)", "stdout F between", "stderr F \tat d.E.f(E.java:2)"];
+    let text: String = lines.iter().map(|line| format!("2026-12-21T20:00:00Z {line}\n")).collect();
+    assert_eq!(
+        texts_with(FileOptions::default(), &text),
+        ["a.Bad: x\n\tat a.B.c(B.java:1)\n\tat d.E.f(E.java:2)", "between"]
+    );
+}
+
+#[test]
+fn a_pattern_or_off_overrides_the_joining_of_traces() {
+    let text = "A one\n{\"msg\":\"x\"}\n\tat a.B.c(B.java:1)\nA two\n";
+    let with = |mode: &str| texts_with(FileOptions { multiline: mode.parse().unwrap(), is_table: false }, text);
+    assert_eq!(with("^A "), ["A one\n{\"msg\":\"x\"}\n\tat a.B.c(B.java:1)", "A two"]);
+    assert_eq!(with("off").len(), 4);
+    assert_eq!(read_in(Manner::Text, b"a.Bad: x\n\tat a.B.c(B.java:1)", 9).len(), 2);
+}
+
+#[test]
+fn a_trace_that_is_too_long_for_one_record_continues_in_the_next() {
+    let text = format!("a.Bad: x{}", "\n\tat a.B.c(B.java:1)".repeat(20_000));
+    let texts = texts_with(FileOptions::default(), &text);
+    assert!(texts.len() == 2 && texts.iter().all(|text| text.len() <= LINE_BYTES_MAX));
+    assert_eq!(texts.join("\n"), text);
+}
+
+#[test]
+fn a_pause_releases_the_held_lines_and_a_later_line_inherits_no_time() {
+    let mut reader = Reader::of_file(Manner::Any, moment(), FileOptions::default());
+    reader.feed("2026-12-21 20:00:00 ERROR x\n\tat a.B.c(B.java:1)\n".into());
+    assert_eq!((reader.next_entry(), reader.lines_held()), (None, 2));
+    reader.pause();
+    assert_eq!((reader.next_entry().unwrap().unwrap().record.time, reader.lines_held()), (Time::At(AT), 0));
+    reader.feed("panic: x\n".into());
+    reader.end();
+    assert_eq!(reader.next_entry().unwrap().unwrap().record.time, Time::Absent);
+}
+
+#[test]
+fn a_row_stays_the_line_and_its_columns_become_fields() {
+    let row = "2026-12-21T20:00:00Z;\"two\n\nlines; \"\"q\"\"\";";
+    let found = entries(format!("Report;;\nExported by;alice\nAt;2026\ntime;note;empty\n{row}\n"));
+    let texts: Vec<&str> = found.iter().map(|entry| entry.record.text.as_str()).collect();
+    assert_eq!(texts, ["Report;;", "Exported by;alice", "At;2026", row]);
+    let fields = vec![("time".into(), "2026-12-21T20:00:00Z".into()), ("note".into(), "two\n\nlines; \"q\"".into())];
+    assert_eq!(shown(&found[3]), (row.into(), Some(0), fields));
+}
+
+#[test]
+fn text_with_separators_is_no_table_and_a_stray_quote_costs_no_row() {
+    stay_apart(&["starting, please wait, thanks", "loaded, 12, files"]);
+    stay_apart(&["INFO\tmain\tstarted", "INFO\tdb\t42"]);
+    stay_apart(&["alice,login,ok", "bob,login,42"]);
+    let rows = ["1,\"open,x", "2,b,y", "3,\"c\",z"];
+    assert_eq!(
+        texts_with(FileOptions { is_table: true, ..FileOptions::default() }, &format!("n,a,b\n{}", rows.join("\n"))),
+        rows
+    );
+}
+
+#[test]
+fn a_reader_that_resumes_within_a_table_knows_its_columns() {
+    let new = || Reader::of_file(Manner::Any, moment(), FileOptions::default());
+    let (mut earlier, mut reader) = (new(), new());
+    earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n2026-12".into());
+    reader.resume_after(earlier);
+    let found = read_with(reader, b"2026-12-21T20:00:01Z,b\n", 99);
+    assert_eq!(found[0].as_ref().unwrap().record.fields[1], ("user".into(), "b".into()));
+}
+
+#[test]
+fn each_event_of_a_wrapper_is_a_record_and_nothing_beside_them_is_dropped() {
+    let event = r#"{"timestamp":1797883200000,"message":"x"}"#;
+    let text = format!(
+        r#"{{"logGroup":"g","logEvents":[{event},{event}],"nextToken":"t"}}{{"Records":[]}} {{"events":[{event}],"n":1}}"#
+    );
+    let grouped = ("x".to_owned(), Some(0), vec![("logGroup".to_owned(), "g".to_owned())]);
+    let want = [grouped.clone(), grouped, ("x".into(), Some(0), vec![]), (r#"{"n":1}"#.into(), None, vec![])];
+    for piece in [1, usize::MAX] {
+        assert_eq!(read_in(Manner::Any, text.as_bytes(), piece).iter().flatten().map(shown).collect::<Vec<_>>(), want);
+    }
+    one(format!(r#"{{"msg":"own","events":[{event}]}}"#), "own", None, &[("events", &format!("[{event}]"))]);
+    stay_apart(&[r#"{"events":[{"id":1}]}"#]);
+}
+
+#[test]
+fn json_with_numbers_that_are_not_finite_is_json() {
+    one(r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#, "x", None, &[("loss", "NaN"), ("in.max", "-Infinity")]);
+    one(r#"{"loss":NaN}"#, r#"{"loss":"NaN"}"#, None, &[]);
 }
 
 proptest! {

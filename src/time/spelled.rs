@@ -6,10 +6,11 @@
 //! Mon, 21 Dec 2026 20:00:00 GMT         Mon Dec 21 20:00:00 CET 2026                    Dec 21 20:00:00
 //! ```
 //!
-//! Where a spelling can be read in two ways, such as 01/02/2026, it is not read. One without a year is of the last twelve months. One
-//! without a zone is of the local one; where it then lies ahead of now it must be of another, and is not read.
+//! A timestamp without a year is of the last twelve months. One without a zone is in the configured zone; if that puts it in the future,
+//! the zone must be wrong and the timestamp is invalid.
 
-use super::{NANOS, days_in, days_since_epoch, to_nanos};
+use super::zone::meanings;
+use super::{DateOrder, NANOS, Time, Zone, days_in, days_since_epoch, to_nanos};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
 const DAY: i64 = 86_400;
@@ -17,66 +18,59 @@ const DAY: i64 = 86_400;
 pub(crate) const MONTHS: [&[u8; 3]; 12] =
     [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
 const WEEKDAYS: [&[u8; 3]; 7] = [b"mon", b"tue", b"wed", b"thu", b"fri", b"sat", b"sun"];
-/// Zones by name, and their hours east of Greenwich. Names that mean several zones are left out, but for those that RFC 5322 defines.
-const ZONES: [(&[u8], i64); 17] = [
-    (b"Z", 0),
-    (b"z", 0),
-    (b"UTC", 0),
-    (b"GMT", 0),
-    (b"EST", -5),
-    (b"EDT", -4),
-    (b"CST", -6),
-    (b"CDT", -5),
-    (b"MST", -7),
-    (b"MDT", -6),
-    (b"PST", -8),
-    (b"PDT", -7),
-    (b"WET", 0),
-    (b"CET", 1),
-    (b"CEST", 2),
-    (b"EET", 2),
-    (b"EEST", 3),
-];
 
-/// When and where something is read: what a spelling may leave out.
-#[derive(Clone, Copy, Debug)]
+/// The context that supplies what a timestamp leaves out.
+#[derive(Clone, Debug)]
 pub struct Moment {
     /// Now, in nanoseconds since the Unix epoch.
     pub now: i64,
-    /// Seconds east of Greenwich where a clock on the wall shows so many seconds since 1970.
-    pub zone: fn(i64) -> i64,
+    /// The zone of timestamps that name none.
+    pub zone: Zone,
 }
 
 impl Moment {
     /// Now, where clocks show UTC.
     pub fn utc(now: i64) -> Self {
-        Self { now, zone: |_| 0 }
+        Self { now, zone: Zone::UTC }
     }
 
-    /// Reads a text that is a time and nothing else, as nanoseconds since the Unix epoch. A number is of seconds, milliseconds,
-    /// microseconds or nanoseconds, by its size. `None` where it is no time that is known here.
-    pub fn read(&self, text: &str) -> Option<i64> {
+    /// Reads a text that is a timestamp and nothing else. A number is in seconds, milliseconds, microseconds or nanoseconds, by its size.
+    pub fn parse(&self, text: &str) -> Time {
         if let Some(spelled) = in_utc(text.as_bytes()) {
             return spelled.resolve(self);
         }
         let text = text.trim_ascii();
         let text = text.strip_prefix("/Date(").and_then(|text| text.strip_suffix(")/")).unwrap_or(text);
         if let Some(nanos) = number(text) {
-            return Some(nanos);
+            return Time::At(nanos);
         }
         let mut cursor = Cursor(text.as_bytes());
-        let spelled = cursor.spelled()?;
         // Go adds its own clock to a time that it prints.
-        let is_over = cursor.0.is_empty() || cursor.0.starts_with(b" m=");
-        is_over.then(|| spelled.resolve(self)).flatten()
+        let spelled = cursor.spelled().filter(|_| cursor.0.is_empty() || cursor.0.starts_with(b" m="));
+        spelled.map_or(Time::Invalid, |spelled| spelled.resolve(self))
     }
 
-    /// Reads the time at the start of a text, and how many bytes it takes.
-    pub fn read_start(&self, text: &[u8]) -> Option<(i64, usize)> {
+    /// Like [`Moment::parse`], for a timestamp that must have exactly one meaning.
+    pub fn read(&self, text: &str) -> Option<i64> {
+        self.parse(text).nanos()
+    }
+
+    /// Reads the date and time at the start of a text. Also returns their length in bytes.
+    pub fn parse_start(&self, text: &[u8]) -> Option<(Time, usize)> {
         let mut cursor = Cursor(text);
         let spelled = cursor.spelled()?;
         let is_over = cursor.0.first().is_none_or(|next| !next.is_ascii_alphanumeric());
-        is_over.then(|| spelled.resolve(self)).flatten().map(|nanos| (nanos, text.len() - cursor.0.len()))
+        is_over.then(|| (spelled.resolve(self), text.len() - cursor.0.len()))
+    }
+
+    /// Like [`Moment::parse_start`], for a timestamp that must have exactly one meaning.
+    pub fn read_start(&self, text: &[u8]) -> Option<(i64, usize)> {
+        self.parse_start(text).and_then(|(time, length)| Some((time.nanos()?, length)))
+    }
+
+    /// Whether a timestamp is further ahead than clocks differ.
+    pub fn is_ahead(&self, nanos: i64) -> bool {
+        nanos > self.now.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
     }
 }
 
@@ -109,7 +103,8 @@ fn in_utc(text: &[u8]) -> Option<Spelled> {
         day: two(8, 31)?,
         seconds,
         nanos,
-        zone: Some(0),
+        zone: Written::Offset(0),
+        ..Spelled::default()
     })
 }
 
@@ -136,12 +131,41 @@ struct Spelled {
     /// Seconds of the day.
     seconds: i64,
     nanos: i64,
-    /// Seconds east of Greenwich.
-    zone: Option<i64>,
+    zone: Written,
+    /// Whether `day` and `month` are only the first and the second number of the date.
+    is_unordered: bool,
+    is_twelve_hour: bool,
+}
+
+/// The zone of a timestamp as it is written.
+#[derive(Clone, Copy, Debug, Default)]
+enum Written {
+    #[default]
+    Absent,
+    /// Seconds east of UTC.
+    Offset(i64),
+    /// An abbreviation, by the offsets that it can mean.
+    Name(&'static [i64]),
 }
 
 impl Spelled {
-    fn resolve(self, moment: &Moment) -> Option<i64> {
+    fn resolve(self, moment: &Moment) -> Time {
+        let usable = |nanos: &i64| !matches!(self.zone, Written::Absent) || !moment.is_ahead(*nanos);
+        let as_written = self.nanos(moment);
+        if !self.is_unordered || self.day == self.month {
+            return as_written.filter(usable).map_or(Time::Invalid, Time::At);
+        }
+        match (as_written, Self { day: self.month, month: self.day, ..self }.nanos(moment)) {
+            (Some(day_first), Some(month_first)) => {
+                Time::Ambiguous { day_first, month_first, is_twelve_hour: self.is_twelve_hour }
+            }
+            (Some(nanos), None) if usable(&nanos) => Time::Ordered(nanos, DateOrder::DayFirst),
+            (None, Some(nanos)) if usable(&nanos) => Time::Ordered(nanos, DateOrder::MonthFirst),
+            _ => Time::Invalid,
+        }
+    }
+
+    fn nanos(&self, moment: &Moment) -> Option<i64> {
         let year = self.year.unwrap_or_else(|| {
             // Clocks further east show tomorrow.
             let latest = moment.now.div_euclid(NANOS) + DAY;
@@ -149,12 +173,12 @@ impl Spelled {
             if self.wall(this).is_some_and(|wall| wall <= latest) { this } else { this - 1 }
         });
         let wall = self.wall(year)?;
-        let Some(zone) = self.zone else {
-            let at = to_nanos(wall - (moment.zone)(wall), self.nanos)?;
-            let ahead = i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX);
-            return (at <= moment.now.saturating_add(ahead)).then_some(at);
+        let offset = match self.zone {
+            Written::Absent => moment.zone.offset(wall),
+            Written::Offset(seconds) => seconds,
+            Written::Name(meanings) => moment.zone.choose(meanings, wall),
         };
-        to_nanos(wall - zone, self.nanos)
+        to_nanos(wall - offset, self.nanos)
     }
 
     /// What a clock on the wall shows in this year, in seconds since 1970; `None` where the year has no such day.
@@ -226,18 +250,27 @@ impl<'a> Cursor<'a> {
                 self.eat(b'T').or_else(|| self.eat(b' ')).or_else(|| self.eat(b'-'))?;
                 self.clock(Spelled { year: Some(year), month, day, ..Spelled::default() })
             }
-            4 => {
-                let separator = *self.0.first().filter(|byte| b"-/.".contains(byte))?;
-                self.eat(separator)?;
-                let (month, _) = self.number(2)?;
-                self.eat(separator)?;
-                let (day, _) = self.number(2)?;
-                self.eat(b'T').or_else(|| self.eat(b't')).or_else(|| self.eat(b' ')).or_else(|| self.eat(b'_'))?;
-                self.clock(Spelled { year: Some(first), month, day, ..Spelled::default() })
-            }
+            4 => self.year_first(first),
             1 | 2 => self.day_or_month_first(first),
             _ => None,
         }
+    }
+
+    fn year_first(&mut self, year: i64) -> Option<Spelled> {
+        let separator = *self.0.first().filter(|byte| b"-/. ".contains(byte))?;
+        self.eat(separator)?;
+        let month = match self.one_of(&MONTHS) {
+            Some(month) => month + 1,
+            None => self.number(2).filter(|_| separator != b' ')?.0,
+        };
+        self.eat(separator)?;
+        self.skip(b' ');
+        let (day, _) = self.number(2)?;
+        self.0 = match self.0 {
+            [b' ', b'-', b' ', rest @ ..] | [b'T' | b't' | b' ' | b'_' | b'\t', rest @ ..] => rest,
+            _ => return None,
+        };
+        self.clock(Spelled { year: Some(year), month, day, ..Spelled::default() })
     }
 
     fn day_or_month_first(&mut self, first: i64) -> Option<Spelled> {
@@ -254,14 +287,9 @@ impl<'a> Cursor<'a> {
         let (year, 4) = self.number(4)? else { return None };
         self.skip(b',');
         self.eat(b' ')?;
-        let (read, is_american) = self.clock_of_day(Spelled { year: Some(year), ..Spelled::default() })?;
-        let (day, month) = match separator {
-            b'.' => (first, second),
-            _ if second > 12 || is_american => (second, first),
-            _ if first > 12 || first == second => (first, second),
-            _ => return None,
-        };
-        Some(Spelled { day, month, ..read })
+        // With dots the day comes first, unless that is impossible.
+        let is_unordered = separator != b'.' || second > 12;
+        self.clock(Spelled { year: Some(year), day: first, month: second, is_unordered, ..Spelled::default() })
     }
 
     /// A time that begins with the name of a day or a month.
@@ -300,12 +328,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// The time of day and its zone.
     fn clock(&mut self, date: Spelled) -> Option<Spelled> {
-        self.clock_of_day(date).map(|(read, _)| read)
-    }
-
-    /// The time of a day and its zone, and whether it was written with AM or PM.
-    fn clock_of_day(&mut self, date: Spelled) -> Option<(Spelled, bool)> {
         let (mut hour, minute, second) = match self.number(6)? {
             (compact, 6) => (compact / 10_000, compact / 100 % 100, compact % 100),
             (hour, 1 | 2) => {
@@ -328,7 +352,7 @@ impl<'a> Cursor<'a> {
             return None;
         }
         let seconds = hour * 3_600 + minute * 60 + second;
-        Some((Spelled { seconds, nanos, zone: self.zone(), ..date }, half.is_some()))
+        Some(Spelled { seconds, nanos, zone: self.zone(), is_twelve_hour: half.is_some(), ..date })
     }
 
     /// The fraction of a second, behind a point, a comma or, with three digits, a colon.
@@ -350,6 +374,8 @@ impl<'a> Cursor<'a> {
     /// Whether it is the afternoon, where the clock has twelve hours.
     fn half_of_day(&mut self) -> Option<bool> {
         let before = self.0;
+        // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
+        self.0 = self.0.strip_prefix("\u{202f}".as_bytes()).unwrap_or(self.0);
         self.skip(b' ');
         let half = match self.word() {
             word if word.eq_ignore_ascii_case(b"am") => Some(false),
@@ -362,26 +388,26 @@ impl<'a> Cursor<'a> {
         half
     }
 
-    /// Seconds east of Greenwich: a name, an offset, or both.
-    fn zone(&mut self) -> Option<i64> {
+    /// An abbreviation, an offset, or both.
+    fn zone(&mut self) -> Written {
         let before = self.0;
         let is_apart = self.eat(b' ').is_some();
         let name = self.word();
-        let named = ZONES.iter().find(|(known, _)| *known == name).map(|(_, hours)| hours * 3_600);
+        let named = meanings(name);
         if !name.is_empty() && named.is_none() {
             self.0 = before;
-            return None;
+            return Written::Absent;
         }
         let after = self.0;
         let Some(offset) = self.offset(is_apart && named.is_none()) else {
             self.0 = if named.is_some() { after } else { before };
-            return named;
+            return named.map_or(Written::Absent, Written::Name);
         };
         self.comment();
-        Some(named.unwrap_or(0) + offset)
+        Written::Offset(named.map_or(0, |meanings| meanings[0]) + offset)
     }
 
-    /// `+01:00`, `+0100`, or `+01`, which stands only right behind a time: else it may be text.
+    /// `+01:00`, `+0100` or `+01`.
     fn offset(&mut self, is_apart: bool) -> Option<i64> {
         let sign = match self.0.first()? {
             b'+' => 1,
@@ -392,10 +418,19 @@ impl<'a> Cursor<'a> {
         let (hours, minutes) = match self.number(4)? {
             (both, 4) => (both / 100, both % 100),
             (hours, 2) if self.eat(b':').is_some() => (hours, self.number(2).filter(|(_, digits)| *digits == 2)?.0),
-            (hours, 2) if !is_apart => (hours, 0),
+            (hours, 2) if !is_apart || self.ends_bare_offset(hours) => (hours, 0),
             _ => return None,
         };
         (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3_600 + minutes * 60))
+    }
+
+    /// Tells the zone in `20:00:00 -03 [77] LOG:` from the number in `20:00:00 -12 degrees`.
+    fn ends_bare_offset(&self, hours: i64) -> bool {
+        match self.0 {
+            [b' ', next, ..] if next.is_ascii_lowercase() => hours < 10,
+            [] | [b' ' | b'\t' | b',' | b']' | b'"' | b'|', ..] => hours <= 14,
+            _ => false,
+        }
     }
 
     /// The name of a zone behind its offset: ` CET`, ` (Central European Standard Time)`.
@@ -407,8 +442,7 @@ impl<'a> Cursor<'a> {
             return;
         }
         let before = self.0;
-        let is_name =
-            self.eat(b' ').is_some() && ZONES.iter().any(|(known, _)| known.len() > 1 && *known == self.peek_word());
+        let is_name = self.eat(b' ').is_some() && self.peek_word().len() > 1 && meanings(self.peek_word()).is_some();
         if is_name {
             self.word();
         } else {
@@ -460,6 +494,29 @@ mod tests {
         Moment::utc(AT + 3_600 * NANOS)
     }
 
+    fn zone(posix: &str) -> Zone {
+        jiff::tz::TimeZone::posix(posix).unwrap().into()
+    }
+
+    #[test]
+    fn an_ambiguous_abbreviation_follows_the_configured_zone() {
+        let read = |posix, text| Moment { now: AT, zone: zone(posix) }.read(text);
+        assert_eq!(read("CST-8", "2026-12-22 04:00:00 CST"), Some(AT));
+        assert_eq!(read("CET-1", "2026-12-21 14:00:00 CST"), Some(AT));
+        assert_eq!(read("IST-2", "2026-12-21 22:00:00 IST"), Some(AT));
+        assert_eq!(read("CST-8", "2026-12-21 21:00:00 CET"), Some(AT));
+    }
+
+    #[test]
+    fn a_date_with_slashes_has_every_meaning_that_the_calendar_allows() {
+        let (day_first, month_first) = (AT - 20 * DAY * NANOS, AT - 343 * DAY * NANOS);
+        let both = Time::Ambiguous { day_first, month_first, is_twelve_hour: true };
+        assert_eq!(moment().parse("01/12/2026 8:00:00 PM"), both);
+        assert_eq!(moment().parse("21/12/2026 8:00:00 PM"), Time::Ordered(AT, DateOrder::DayFirst));
+        assert_eq!(moment().parse("12-21-2026 20:00:00"), Time::Ordered(AT, DateOrder::MonthFirst));
+        assert_eq!(moment().parse("12/12/2026 20:00:00"), Time::At(AT - 9 * DAY * NANOS));
+    }
+
     #[test]
     fn times_are_read_as_loggers_write_them() {
         for (text, want) in [
@@ -471,15 +528,21 @@ mod tests {
             ("2026/12/21 20:00:00", AT),                   // Go's log, nginx's errors
             ("2026-12-21T20:00:00.1234567Z", AT + 123_456_700), // .NET
             ("/Date(1797883200123)/", AT + 123 * MILLI),   // .NET's old JSON
-            ("12/21/2026 8:00:00 PM", AT),                 // .NET in the United States
-            ("21/Dec/2026:21:00:00 +0100", AT),            // nginx, Apache
+            ("2026-12-21 17:00:00.000 -03", AT),           // PostgreSQL
+            ("2026-12-22 03:00:00 +07", AT),
+            ("2026 Dec 21 20:00:00 UTC", AT), // NX-OS
+            ("2026-12-21\t20:00:00", AT),     // CloudFront
+            ("2026/12/21 - 20:00:00", AT),    // Gin
+            ("Dec 21, 2026, 8:00:00\u{202f}PM", AT),
+            ("12/21/2026 8:00:00 PM", AT),                     // .NET in the United States
+            ("21/Dec/2026:21:00:00 +0100", AT),                // nginx, Apache
             ("Mon Dec 21 20:00:00.000123 2026", AT + 123_000), // Apache's errors
-            ("21-Dec-2026 20:00:00.123", AT + 123 * MILLI), // Tomcat
-            ("Dec 21, 2026 8:00:00 PM", AT),               // java.util.logging
+            ("21-Dec-2026 20:00:00.123", AT + 123 * MILLI),    // Tomcat
+            ("Dec 21, 2026 8:00:00 PM", AT),                   // java.util.logging
             ("Mon Dec 21 2026 21:00:00 GMT+0100 (Central European Standard Time)", AT), // JavaScript
-            ("Mon, 21 Dec 2026 20:00:00 GMT", AT),         // HTTP
-            ("Mon Dec 21 21:00:00 CET 2026", AT),          // date
-            ("21 Dec 2026 20:00:00.123", AT + 123 * MILLI), // Redis
+            ("Mon, 21 Dec 2026 20:00:00 GMT", AT),             // HTTP
+            ("Mon Dec 21 21:00:00 CET 2026", AT),              // date
+            ("21 Dec 2026 20:00:00.123", AT + 123 * MILLI),    // Redis
             ("21.12.2026 20:00:00", AT),
             ("20261221T200000Z", AT),
             ("20261221 20:00:00.123", AT + 123 * MILLI),
@@ -502,7 +565,7 @@ mod tests {
     fn what_can_be_read_in_two_ways_is_not_read() {
         for text in [
             "01/02/2026 10:00:00",
-            "2026-12-21 20:00:00 IST",
+            "2026-12-21 20:00:00 XYZ",
             "2026-12-21",
             "20:00:00",
             "yesterday",
@@ -529,7 +592,7 @@ mod tests {
 
     #[test]
     fn a_time_without_a_zone_is_local_and_never_ahead() {
-        let berlin = Moment { now: AT, zone: |_| 3_600 };
+        let berlin = Moment { now: AT, zone: zone("CET-1") };
         assert_eq!(berlin.read("2026-12-21 21:00:00"), Some(AT));
         assert_eq!(berlin.read("2026-12-21 20:00:00Z"), Some(AT));
         assert_eq!(Moment::utc(AT).read("2026-12-21 21:00:00"), None);
@@ -540,6 +603,8 @@ mod tests {
         for (line, length) in [
             ("2026-12-21 20:00:00,123 - app - ERROR - x", 23),
             ("2026-12-21 20:00:00 -1 left", 19),
+            ("2026-12-21 20:00:00 -12 degrees", 19),
+            ("2026-12-21 17:00:00 -03 [77] LOG:", 23),
             ("2026-12-21T20:00:00Z stdout F x", 20),
             ("Dec 21 20:00:00 web-1 sshd[900]: hello", 15),
             ("Dec 21 20:00:00 2001:db8::1 sshd", 15),

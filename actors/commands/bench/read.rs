@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_actors::client::input::{self, Format, Generator, Line, PIECE_BYTES};
+use millpond_actors::client::input::{self, Generator, Line, PIECE_BYTES};
 use serde_json::json;
 
 use super::report::Figure;
@@ -69,7 +69,7 @@ fn quickest(work: impl Fn() -> usize) -> Duration {
 }
 
 fn records(bytes: &Bytes) -> usize {
-    let mut reader = Format::Auto.reader(now());
+    let mut reader = input::default_reader(now());
     let mut count = 0;
     for at in (0..bytes.len()).step_by(PIECE_BYTES) {
         reader.feed(bytes.slice(at..bytes.len().min(at + PIECE_BYTES)));

@@ -1,25 +1,33 @@
 //! Gathers lines into push bodies of about 1 MiB.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use millpond::limits::LABELS_MAX;
-use millpond::reader::{Entry, Reader, Refused};
+use millpond::normalize::Normalizer;
+use millpond::reader::{Entry, Reader};
+use millpond::time::Time;
 use millpond_actors::client::http::{self, StreamBody};
 use millpond_actors::client::input::Line;
 use tokio::sync::mpsc;
 
+use super::dates::Dates;
 use super::key::{Inputs, Keys};
 use super::place::Place;
+use super::reading::Reading;
 use crate::commands::{now, selector};
 
 /// Longest time a line waits for company.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 /// What is refused of one file, and named.
 const REFUSED_NAMED_MAX: usize = 5;
+
+const INVALID_TIME: &str = "a time that cannot be used: such records get the time of sending. \
+    If it has no zone and lies in the future, name its zone with --timezone";
+const AMBIGUOUS_DATE: &str = "a date whose day and month could be either way round, and the other dates do not settle that: \
+    such records get the time of sending. Name the order with --date-order dmy or --date-order mdy";
 
 /// Lines on their way.
 pub(super) struct Batch {
@@ -52,8 +60,8 @@ pub(super) struct Batcher {
     name: String,
     labels: Vec<(String, String)>,
     defaults: Vec<(String, String)>,
-    /// How many further labels a record may bring.
-    room: usize,
+    normalizer: Normalizer,
+    pub(super) dates: Dates,
     pub(super) keys: Keys,
     streams: BTreeMap<String, StreamBody>,
     encoded: usize,
@@ -61,7 +69,8 @@ pub(super) struct Batcher {
     read_bytes: u64,
     began: Instant,
     refused: usize,
-    has_strange_time: bool,
+    /// The warnings about times that were given.
+    warned: Vec<&'static str>,
     news: mpsc::Sender<News>,
 }
 
@@ -69,7 +78,13 @@ impl Batcher {
     /// Encoded bytes at which a batch is closed.
     const BYTES: usize = 1 << 20;
 
-    pub(super) fn new(file: &Path, labels: &[(String, String)], inputs: Inputs, news: mpsc::Sender<News>) -> Self {
+    pub(super) fn new(
+        file: &Path,
+        reading: &Reading,
+        labels: &[(String, String)],
+        inputs: Inputs,
+        news: mpsc::Sender<News>,
+    ) -> Self {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
         let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
         let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
@@ -77,10 +92,9 @@ impl Batcher {
         if !host.is_empty() {
             defaults.push(("host".to_owned(), host));
         }
-        let taken: BTreeSet<&str> =
-            labels.iter().map(|(name, _)| name.as_str()).chain(["service_name", "host"]).collect();
         Self {
-            room: LABELS_MAX.saturating_sub(taken.len()),
+            normalizer: reading.normalizer(file),
+            dates: reading.dates(file),
             keys: Keys::new(file, inputs),
             name: file.display().to_string(),
             labels: labels.to_vec(),
@@ -91,7 +105,7 @@ impl Batcher {
             read_bytes: 0,
             began: Instant::now(),
             refused: 0,
-            has_strange_time: false,
+            warned: Vec::new(),
             news,
         }
     }
@@ -102,42 +116,56 @@ impl Batcher {
         self.news.blocking_send(news).is_ok()
     }
 
-    /// Takes what was read. `false`: nobody sends any more.
+    /// Takes records of a reader until it has none or the batch is full. `false`: nobody sends any more.
     #[must_use]
-    pub(super) fn take(&mut self, read: Result<Entry, Refused>) -> bool {
-        match read {
-            Ok(entry) => {
-                if entry.has_strange_time && !std::mem::replace(&mut self.has_strange_time, true) {
-                    let said = format!(
-                        "{}: line {} has a time that is not understood: such records have the time of sending, and theirs as a field",
-                        self.name, entry.line
-                    );
-                    if !self.tell(News::Said(said)) {
-                        return false;
-                    }
-                }
-                let number = entry.line;
-                let (line, is_cut) = Line::of(entry, self.room);
-                self.push(&line);
-                !is_cut
-                    || self.complain(format_args!(
-                        "line {number} is too long: it is stored cut, with the field `truncated`"
-                    ))
+    pub(super) fn fill(&mut self, reader: &mut Reader) -> bool {
+        self.take_while(reader, |batcher| !batcher.is_full())
+    }
+
+    /// Takes all that a reader has. `false`: nobody sends any more.
+    #[must_use]
+    pub(super) fn take_all(&mut self, reader: &mut Reader) -> bool {
+        self.take_while(reader, |_| true)
+    }
+
+    fn take_while(&mut self, reader: &mut Reader, has_room: impl Fn(&Self) -> bool) -> bool {
+        self.normalizer.moment.now = now();
+        reader.is_now(self.normalizer.moment.now);
+        while has_room(self)
+            && let Some(read) = self.dates.next(reader)
+        {
+            let goes_on = match read {
+                Ok(entry) => self.take(entry),
+                Err(refused) => self.complain(refused),
+            };
+            if !goes_on {
+                return false;
             }
-            Err(refused) => self.complain(refused),
         }
+        true
+    }
+
+    fn take(&mut self, Entry { line: number, mut record }: Entry) -> bool {
+        self.normalizer.date_order = self.dates.order();
+        let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
+        self.normalizer.normalize(&mut record);
+        let warning = if is_undecided { AMBIGUOUS_DATE } else { INVALID_TIME };
+        if record.time == Time::Invalid && !self.warned.contains(&warning) {
+            self.warned.push(warning);
+            if !self.tell(News::Said(format!("{}: line {number} has {warning}", self.name))) {
+                return false;
+            }
+        }
+        let (line, is_cut) = Line::of(record, &self.labels);
+        self.push(&line);
+        !is_cut
+            || self.complain(format_args!("line {number} is too long: it is stored cut, with the field `truncated`"))
     }
 
     /// Names the first records that are not stored whole. `false`: nobody sends any more.
     fn complain(&mut self, why: impl std::fmt::Display) -> bool {
         self.refused += 1;
         self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {why}", self.name)))
-    }
-
-    /// Takes all that a reader has. `false`: nobody sends any more.
-    #[must_use]
-    pub(super) fn take_all(&mut self, reader: &mut Reader) -> bool {
-        std::iter::from_fn(|| reader.next_entry()).all(|read| self.take(read))
     }
 
     fn push(&mut self, line: &Line) {
@@ -205,8 +233,13 @@ mod tests {
     #[test]
     fn a_file_names_its_service_and_the_command_line_wins() {
         let labels = [("env".to_owned(), "test".to_owned())];
-        let mut batcher =
-            Batcher::new(Path::new("/var/log/nginx.access.log.gz"), &labels, Inputs::default(), mpsc::channel(1).0);
+        let mut batcher = Batcher::new(
+            Path::new("/var/log/nginx.access.log.gz"),
+            &Reading::default(),
+            &labels,
+            Inputs::default(),
+            mpsc::channel(1).0,
+        );
         let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];
         batcher.push(&Line { labels: brought, text: "x".into(), ..Line::default() });
         let streams: Vec<&str> = batcher.streams.keys().map(String::as_str).collect();

@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use millpond::reader::Reader;
-use millpond_actors::client::input::Format;
 
 use super::batch::{Batcher, LINGER, News, Reached};
 use super::place::{Place, Position, encode};
-use crate::commands::now;
+use super::reading::Reading;
 
 /// How often a file is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -23,13 +22,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const QUIET_AFTER: Duration = Duration::from_secs(60);
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
+/// Bytes at the start of a file in which the header of a table is expected.
+const HEAD_BYTES: u64 = 64 << 10;
 
 /// One file that the name means or meant.
 struct Open {
     file: File,
     reader: Reader,
-    /// How far it is read, and how far that is whole records.
+    /// How far it is read.
     read: u64,
+    /// The end of the last whole line. It tells whether the file is still the same.
+    seen: Position,
+    /// Where a restart goes on: before the lines that still wait for a continuation.
     whole: Position,
     /// When it last grew.
     grew: Instant,
@@ -38,10 +42,16 @@ struct Open {
 }
 
 impl Open {
-    fn new(file: File, format: Format, from: Option<Position>) -> io::Result<Self> {
+    fn new(file: File, reading: &Reading, name: &Path, from: Option<Position>) -> io::Result<Self> {
         let whole = from.map_or_else(|| Position::of(&file, 0), Ok)?;
-        let (reader, read) = (format.reader(now()), whole.offset);
-        Ok(Self { file, reader, read, whole, grew: Instant::now(), is_flushed: false })
+        let (mut reader, read) = (reading.reader(name), whole.offset);
+        if read > 0 {
+            let (mut earlier, mut head) = (reading.reader(name), vec![0; read.min(HEAD_BYTES) as usize]);
+            file.read_exact_at(&mut head, 0)?;
+            earlier.feed(head.into());
+            reader.resume_after(earlier);
+        }
+        Ok(Self { file, reader, read, seen: whole.clone(), whole, grew: Instant::now(), is_flushed: false })
     }
 
     /// Reads on; whether there was anything. A piece ends with a line where it can, so that its end is a place to go on from.
@@ -53,25 +63,38 @@ impl Open {
         if lines > 0 {
             self.read += lines as u64;
             (self.grew, self.is_flushed) = (Instant::now(), false);
-            self.reader.is_now(now());
             self.reader.feed(Bytes::from(piece));
         }
         Ok(lines > 0)
     }
 
-    /// Takes what has begun as whole: nobody will end it.
-    fn flush(&mut self, format: Format) -> Reader {
-        self.is_flushed = true;
-        let mut rest = std::mem::replace(&mut self.reader, format.reader(now()));
-        rest.end();
-        rest
+    /// The offset of the first line that the reader holds back. Only for a reader that stands at the end of a line.
+    fn start_of_held(&self) -> io::Result<u64> {
+        // The line break before that line is the last to be passed.
+        let (mut breaks, mut end, mut block) = (self.reader.lines_held() + 1, self.read, [0; 8 << 10]);
+        while breaks > 1 || end < self.read {
+            let start = end.saturating_sub(block.len() as u64).max(self.whole.offset);
+            let block = &mut block[..(end - start) as usize];
+            if block.is_empty() {
+                break;
+            }
+            self.file.read_exact_at(block, start)?;
+            for at in memchr::memrchr_iter(b'\n', block) {
+                breaks -= 1;
+                if breaks == 0 {
+                    return Ok(start + at as u64 + 1);
+                }
+            }
+            end = start;
+        }
+        Ok(end)
     }
 }
 
 /// A name that is followed.
 pub(super) struct Follower {
     path: PathBuf,
-    format: Format,
+    reading: Reading,
     place: Arc<Place>,
     /// The newest last.
     open: Vec<Open>,
@@ -85,10 +108,10 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(path: &Path, format: Format, place: Place, batcher: Batcher) -> Self {
+    pub(super) fn new(path: &Path, reading: Reading, place: Place, batcher: Batcher) -> Self {
         let place = Arc::new(place);
         let (open, state) = Default::default();
-        Self { path: path.to_owned(), format, place, open, batcher, consumed: 0, state, generation: 0, trouble: None }
+        Self { path: path.to_owned(), reading, place, open, batcher, consumed: 0, state, generation: 0, trouble: None }
     }
 
     /// Follows until nobody sends any more.
@@ -127,7 +150,8 @@ impl Follower {
             let named = beside.filter(|entry| entry.metadata().is_ok_and(|metadata| position.may_be_in(&metadata)));
             let files = named.filter_map(|entry| File::open(entry.path()).ok());
             let file = files.into_iter().find(|file| position.is_in(file).unwrap_or(false));
-            if let Some(Ok(open)) = file.map(|file| Open::new(file, self.format, Some(position.clone()))) {
+            if let Some(Ok(open)) = file.map(|file| Open::new(file, &self.reading, &self.path, Some(position.clone())))
+            {
                 self.open.push(open);
             }
         }
@@ -143,8 +167,15 @@ impl Follower {
                     return Ok(false);
                 }
             }
-            let is_old = at < last;
-            let open = &mut self.open[at];
+            let (is_old, open) = (at < last, &mut self.open[at]);
+            open.reader.caught_up();
+            if open.reader.lines_held() > 0 && open.grew.elapsed() >= LINGER {
+                open.reader.pause();
+                if !self.take(at) {
+                    return Ok(false);
+                }
+            }
+            let open = &self.open[at];
             if is_old && !open.is_flushed && open.grew.elapsed() >= LINGER && !self.take_rest(at)? {
                 return Ok(false);
             }
@@ -168,15 +199,20 @@ impl Follower {
             Err(error) => return Err(error),
         };
         self.trouble = None;
-        if let Some(at) = self.open.iter().position(|open| open.whole.is_in(&file).unwrap_or(false)) {
+        if let Some(at) = self.open.iter().position(|open| open.seen.is_in(&file).unwrap_or(false)) {
             let open = self.open.remove(at);
             self.open.push(open);
             return Ok(());
         }
         self.generation += u64::from(!self.open.is_empty());
-        // What was cut or written anew has nothing left to read.
-        self.open.retain(|open| open.whole.is_in(&open.file).unwrap_or(false));
-        self.open.push(Open::new(file, self.format, None)?);
+        // What was cut or written anew has nothing left to read, but its reader may still hold a record.
+        for mut cut in self.open.extract_if(.., |open| !open.seen.is_in(&open.file).unwrap_or(false)) {
+            cut.reader.end();
+            if !self.batcher.take_all(&mut cut.reader) {
+                break;
+            }
+        }
+        self.open.push(Open::new(file, &self.reading, &self.path, None)?);
         Ok(())
     }
 
@@ -187,10 +223,11 @@ impl Follower {
             return false;
         }
         if !open.reader.has_begun()
-            && let Ok(whole) = Position::of(&open.file, open.read)
+            && let Ok(seen) = Position::of(&open.file, open.read)
+            && let Ok(whole) = open.start_of_held().and_then(|offset| Position::of(&open.file, offset))
         {
-            self.consumed += open.read - open.whole.offset;
-            open.whole = whole;
+            self.consumed += open.read - open.seen.offset;
+            (open.seen, open.whole) = (seen, whole);
         }
         !self.batcher.is_full() || self.hand_over()
     }
@@ -199,12 +236,17 @@ impl Follower {
     fn take_rest(&mut self, at: usize) -> io::Result<bool> {
         let open = &mut self.open[at];
         let length = open.file.seek(SeekFrom::End(0))?;
-        let mut rest = open.flush(self.format);
-        if !self.batcher.take_all(&mut rest) {
+        // Nobody will end what has begun.
+        open.reader.end();
+        if !self.batcher.take_all(&mut open.reader) {
             return Ok(false);
         }
-        open.read = open.read.max(length);
-        open.whole = Position::of(&open.file, open.read)?;
+        let end = Position::of(&open.file, open.read.max(length))?;
+        *open = Open {
+            grew: open.grew,
+            is_flushed: true,
+            ..Open::new(open.file.try_clone()?, &self.reading, &self.path, Some(end))?
+        };
         Ok(true)
     }
 

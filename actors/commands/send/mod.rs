@@ -4,9 +4,11 @@
 //! stream. A batch that was not confirmed is sent again under the same key, so a node stores it once.
 
 mod batch;
+mod dates;
 mod follow;
 mod key;
 mod place;
+mod reading;
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
@@ -22,18 +24,20 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
+use millpond::reader::Reader;
 use millpond_actors::client::http::{Acknowledged, PushError, Pusher};
-use millpond_actors::client::input::{self, Format};
+use millpond_actors::client::input;
 use millpond_actors::moment;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use self::batch::{Batch, Batcher, News};
+use self::batch::{Batch, Batcher, LINGER, News};
 use self::follow::Follower;
 use self::key::Inputs;
 use self::place::Place;
-use super::{RecordsArgs, counted, human_bytes, label_argument, now};
+use self::reading::{Reading, regular_file};
+use super::{RecordsArgs, counted, human_bytes, label_argument};
 
 /// Batches read ahead of the one on its way.
 const BATCHES_AHEAD_MAX: usize = 2;
@@ -55,11 +59,13 @@ Examples:
   journalctl -o json -f | millpond send --label service_name=journal
   millpond send --follow /var/log/nginx/access.log       keep sending what is appended, across rotation
   millpond send events.ndjson                            JSON objects with a time, a message, a level, ...
+  millpond send --timezone Asia/Shanghai pg.log          a file from a machine in another zone
+  millpond send --multiline '^\\d{4}-' app.log            a record starts at each line that starts with a year
 
-What a file is, its content says: JSON objects, syslog, what Docker and Kubernetes write, or lines of text. The time that a record
-brings is its time, and the time of sending where it brings none. Of a JSON object, `service`, `host`, `level` and what is in `labels`
-become labels, and all but its time and its message become fields. Fields that do not fit move into the line. A line that is too long
-is stored cut, with the field `truncated`. A time that lies ahead becomes the time of arrival, and stays in `original_timestamp`.
+The format is detected from the content: JSON, CSV, W3C logs, syslog, Docker and Kubernetes logs, or lines of text. A record keeps its own
+time, and gets the time of sending if it has none. A stack trace is one record. Of a JSON object or a CSV row, the service, `host`, `level`
+and the members of `labels` become labels, and the rest become fields. Fields that do not fit move into the line. A line that is too long
+is stored cut, with the field `truncated`. A time in the future or in 1970 is replaced, and stays in `original_timestamp`.
 
 If every record has a time, the same input is stored once however often it is sent within a day; --no-dedup turns that off. A batch of
 about 1 MiB is stored again if it has changed, as the last one of a file that grew, or if one of its records has no time.
@@ -77,9 +83,8 @@ pub(crate) struct Args {
     /// Label of every line; may be given several times, and wins over what a line brings
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
-    /// How lines are read
-    #[arg(long, value_enum, default_value_t)]
-    format: Format,
+    #[command(flatten)]
+    reading: Reading,
     /// Where --follow keeps how far files are stored [default: in the user's home, or where systemd says]
     #[arg(long, value_name = "FOLDER", requires = "follow")]
     state: Option<PathBuf>,
@@ -91,14 +96,6 @@ pub(crate) struct Args {
     patience: Duration,
     #[command(flatten)]
     nodes: RecordsArgs,
-}
-
-/// How files are read.
-#[derive(Clone)]
-struct Reading {
-    labels: Vec<(String, String)>,
-    format: Format,
-    inputs: Inputs,
 }
 
 #[derive(Default)]
@@ -113,6 +110,10 @@ struct Summary {
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    if let Some(conflict) = args.reading.conflict() {
+        eprintln!("error: {conflict}");
+        return Ok(ExitCode::from(2));
+    }
     let stdin = PathBuf::from("-");
     let files = if args.files.is_empty() { vec![stdin] } else { args.files.clone() };
     if args.follow && files.iter().any(|file| file.as_os_str() == "-") {
@@ -170,17 +171,18 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 /// Reads the files on threads: one after the other, or each by itself where they are followed.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     let (sender, news) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let reading = Reading { labels: args.labels.clone(), format: args.format, inputs: Inputs::default() };
+    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), Inputs::default());
     if !args.follow {
-        thread::spawn(move || read_files(&files, &reading, &sender));
+        thread::spawn(move || read_files(&files, &reading, &labels, &sender));
         return news;
     }
     let folder = args.state.clone().unwrap_or_else(place::folder);
     let way = format!("{:?} {:?}", args.labels, args.nodes.chosen().urls());
     for file in files {
         let place = Place::new(&folder, &file, &way);
-        let batcher = Batcher::new(&file, &reading.labels, reading.inputs.clone(), sender.clone());
-        thread::spawn(move || Follower::new(&file, reading.format, place, batcher).run());
+        let batcher = Batcher::new(&file, &reading, &labels, inputs.clone(), sender.clone());
+        let follower = Follower::new(&file, reading.clone(), place, batcher);
+        thread::spawn(move || follower.run());
     }
     news
 }
@@ -272,10 +274,11 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
 }
 
 /// Sends the lines of files one after the other.
-fn read_files(files: &[PathBuf], args: &Reading, news: &mpsc::Sender<News>) {
+fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)], news: &mpsc::Sender<News>) {
+    let inputs = Inputs::default();
     for file in files {
-        let mut batcher = Batcher::new(file, &args.labels, args.inputs.clone(), news.clone());
-        match read_file(file, args.format, &mut batcher) {
+        let mut batcher = Batcher::new(file, reading, labels, inputs.clone(), news.clone());
+        match read_file(file, reading, &mut batcher) {
             Ok(true) => batcher.end(),
             Ok(false) => return,
             Err(error) if !batcher.tell(News::Refused(format!("{}: {error}", file.display()))) => return,
@@ -285,7 +288,7 @@ fn read_files(files: &[PathBuf], args: &Reading, news: &mpsc::Sender<News>) {
 }
 
 /// Whether anybody still sends. Reading has a thread of its own: a pipe may give one line and then nothing for long.
-fn read_file(file: &Path, format: Format, batcher: &mut Batcher) -> io::Result<bool> {
+fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Result<bool> {
     let (sender, pieces) = sync_channel(PIECES_AHEAD_MAX);
     let path = file.to_owned();
     thread::spawn(move || {
@@ -302,45 +305,59 @@ fn read_file(file: &Path, format: Format, batcher: &mut Batcher) -> io::Result<b
             }
         }
     });
-    let (mut reader, mut consumed) = (format.reader(now()), 0);
-    // A file must be cut into the same batches each time, or a second run would store it again. So only a pipe has a deadline.
-    let source = if file.as_os_str() == "-" { Path::new("/dev/stdin") } else { file };
-    let is_file = source.metadata().is_ok_and(|metadata| metadata.is_file());
-    let patience = |batcher: &Batcher| batcher.patience().filter(|_| !is_file);
+    let (mut reader, mut consumed) = (reading.reader(file), 0);
+    // A file must be cut into the same batches each time, or a second run would store it again. So only a pipe has deadlines.
+    let is_pipe = regular_file(file).is_none();
+    // When the last piece came, until the pipe counts as paused.
+    let mut active: Option<Instant> = None;
     loop {
-        let piece = match patience(batcher) {
+        let until_pause = active.map(|since| LINGER.saturating_sub(since.elapsed()));
+        let piece = match batcher.patience().into_iter().chain(until_pause).min().filter(|_| is_pipe) {
             None => pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
             Some(patience) => pieces.recv_timeout(patience),
         };
-        let is_end = match piece {
+        let (mut is_end, mut is_paused) = (false, false);
+        match piece {
             Ok(piece) => {
                 let piece = piece?;
-                let is_end = piece.is_empty();
+                (is_end, active) = (piece.is_empty(), Some(Instant::now()));
                 consumed += piece.len() as u64;
-                if is_end {
-                    reader.end()
-                } else {
-                    reader.feed(piece)
-                }
-                is_end
+                if is_end { reader.end() } else { reader.feed(piece) }
             }
-            Err(RecvTimeoutError::Timeout) => false,
+            Err(RecvTimeoutError::Timeout) => is_paused = active.take_if(|since| since.elapsed() >= LINGER).is_some(),
             Err(RecvTimeoutError::Disconnected) => return Ok(true),
-        };
-        reader.is_now(now());
-        while let Some(read) = reader.next_entry() {
-            if !batcher.take(read) || batcher.is_full() && !batcher.hand_over(consumed, None) {
-                return Ok(false);
-            }
         }
-        let is_due = patience(batcher).is_some_and(|patience| patience.is_zero());
-        if (is_end || is_due) && !batcher.hand_over(consumed, None) {
+        if is_paused {
+            reader.pause();
+        }
+        if !drain(&mut reader, batcher, consumed) {
+            return Ok(false);
+        }
+        let is_last = is_end || is_paused;
+        if is_last {
+            batcher.dates.stop_waiting();
+        }
+        let is_due = is_last || is_pipe && batcher.patience().is_some_and(|patience| patience.is_zero());
+        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.hand_over(consumed, None)) {
             return Ok(false);
         }
         if is_end {
             return Ok(true);
         }
     }
+}
+
+/// Takes all that a reader has, and hands over each full batch. `false`: nobody sends any more.
+fn drain(reader: &mut Reader, batcher: &mut Batcher, consumed: u64) -> bool {
+    while batcher.fill(reader) {
+        if !batcher.is_full() {
+            return true;
+        }
+        if !batcher.hand_over(consumed, None) {
+            break;
+        }
+    }
+    false
 }
 
 #[cfg(test)]
@@ -354,7 +371,7 @@ mod tests {
         let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
         std::fs::write(&file, &text).unwrap();
         let (sender, mut news) = mpsc::channel(16);
-        read_files(&[file], &Reading { labels: Vec::new(), format: Format::Auto, inputs: Inputs::default() }, &sender);
+        read_files(&[file], &Reading::default(), &[], &sender);
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(news) = news.blocking_recv() {

@@ -44,8 +44,7 @@ pub struct Entrance {
     /// For those who send; absent where only operators are served.
     senders: Option<Arc<(Pages, Intake)>>,
     routes: Router,
-    /// The setting `dedup` of the port.
-    dedup: bool,
+    port: intake::PortSettings,
 }
 
 /// Answers all paths that are not served.
@@ -72,12 +71,12 @@ impl Entrance {
         senders: Option<(Pages, Intake)>,
         routes: Router,
     ) -> Self {
-        Self { names, guard, audit, senders: senders.map(Arc::new), routes, dedup: true }
+        Self { names, guard, audit, senders: senders.map(Arc::new), routes, port: intake::PortSettings::default() }
     }
 
-    /// The same entrance for a port with this setting.
-    pub(super) fn with_dedup(&self, dedup: bool) -> Self {
-        Self { dedup, ..self.clone() }
+    /// The same entrance for a port with these settings.
+    pub(super) fn for_port(&self, port: intake::PortSettings) -> Self {
+        Self { port, ..self.clone() }
     }
 
     /// The way in for records; none where only operators are served.
@@ -121,8 +120,8 @@ impl Entrance {
         // Without authentication nothing is audited and no pass ends, so the head is not needed again.
         let kept = self.guard.authenticates().then(|| head.clone());
         let changes = need.changes(&head.method);
-        if !self.dedup {
-            head.extensions.insert(intake::NoDedup);
+        if self.port != intake::PortSettings::default() {
+            head.extensions.insert(self.port.clone());
         }
         let request = Request::from_parts(head, pass.limit_request(body));
         let who = Arc::clone(&identity.name);

@@ -18,7 +18,8 @@ use millpond::access::Identity;
 use millpond::id::Key;
 use millpond::limits;
 use millpond::protocol::{
-    BodyKind, Encoding, Framing, LENIENT_HEADER, Preset, ProtocolError, SHARDS_HEADER, Verdict as Judgement,
+    BodyKind, Encoding, Framing, LENIENT_HEADER, Preset, ProtocolError, SHARDS_HEADER, TimeSettings,
+    Verdict as Judgement,
 };
 use tokio::time::{Instant, timeout};
 
@@ -43,9 +44,14 @@ const KEY_HEADER: &str = "idempotency-key";
 const DEDUP_HEADER: &str = "x-millpond-dedup";
 const DEDUP_PARAMETER: &str = "dedup";
 
-/// Marks the requests of a listener with `dedup = false`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct NoDedup;
+/// The settings of an HTTP listener. A request carries them as an extension unless they are the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortSettings {
+    /// Whether it has `dedup = false`.
+    pub equal_is_new: bool,
+    /// Its `timezone` and `arrival_time`.
+    pub times: TimeSettings,
+}
 
 /// What every way in needs. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -277,13 +283,14 @@ pub(super) fn sent_as(
     preset: Preset,
 ) -> Result<Content, Refused> {
     let headers = &head.headers;
+    let times = head.extensions.get::<PortSettings>().map(|port| port.times.clone()).unwrap_or_default();
     Ok(Content::Sent {
         tenant: identity.sends_for(named_tenant(headers)?)?.into(),
         kind,
         encoding: Encoding::from_header(text(headers, encoding)?)?,
         retries: Retries { key: idempotency_key(headers)?, equal_is_new: !dedups(head)?, ..Retries::default() },
         partial,
-        preset,
+        preset: Preset { times, ..preset },
     })
 }
 
@@ -317,7 +324,7 @@ fn dedups(head: &request::Parts) -> Result<bool, Refused> {
     let query = head.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
     let of_url = switch(DEDUP_PARAMETER, Params::of_url(query)?.get(DEDUP_PARAMETER))?;
     let of_header = switch(DEDUP_HEADER, text(&head.headers, DEDUP_HEADER)?)?;
-    Ok(of_url.or(of_header).unwrap_or(head.extensions.get::<NoDedup>().is_none()))
+    Ok(of_url.or(of_header).unwrap_or(head.extensions.get::<PortSettings>().is_none_or(|port| !port.equal_is_new)))
 }
 
 fn switch(name: &str, value: Option<&str>) -> Result<Option<bool>, Refused> {

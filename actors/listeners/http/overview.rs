@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use millpond::limits;
-use millpond::protocol::SERVICE_LABELS;
+use millpond::normalize::SERVICE_LABELS;
 use millpond::query::QueryError;
 use millpond::query::overview::{FieldParameters, VolumeParameters};
 use millpond::query::parser;

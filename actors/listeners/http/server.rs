@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::connection::{self, Caller};
 use super::entrance::Entrance;
+use super::intake::PortSettings;
 use super::places::{Place, Places};
 use super::threads::Threads;
 use crate::listeners::port::Port;
@@ -24,8 +25,8 @@ use crate::tls::Tls;
 /// What the listener is told.
 #[derive(Debug)]
 pub enum HttpMessage {
-    /// Somebody connected, and counts as long as the connection is served. With it the setting `dedup` of its port.
-    Accepted(TcpStream, Place, bool),
+    /// Somebody connected, and counts as long as the connection is served. With it the settings of its port.
+    Accepted(TcpStream, Place, PortSettings),
 }
 
 /// Accepts HTTP connections.
@@ -96,7 +97,7 @@ impl Actor for HttpListener {
     async fn pre_start(&self, myself: &Own<HttpMessage>, arguments: HttpArguments) -> Result<HttpState, ActorError> {
         let HttpArguments { listening: Listening { socket, ports, threads, tls, .. }, entrances, places, closing } =
             arguments;
-        let sockets = ports.iter().filter_map(Port::http).chain([(socket, true)]);
+        let sockets = ports.iter().filter_map(Port::http).chain([(socket, PortSettings::default())]);
         let accepting = join_all(sockets.map(|socket| accept(socket, places.clone(), myself.clone())));
         let accepting = threads.of_senders().spawn(async { drop(accepting.await) });
         Ok(HttpState { threads, tls, entrances, places, closing, accepting, complained: None })
@@ -115,12 +116,11 @@ impl Actor for HttpListener {
         message: HttpMessage,
         state: &mut HttpState,
     ) -> Result<(), ActorError> {
-        let HttpMessage::Accepted(stream, accepted, dedup) = message;
+        let HttpMessage::Accepted(stream, accepted, port) = message;
         let ((caller, said), closing, tls) = (Caller::new(stream), state.closing.clone(), state.tls.clone());
         let (senders, others) = (state.threads.of_senders(), state.threads.of_others().clone());
         if let Some(place) = state.places.take() {
-            let (entrance, taken) =
-                (state.entrances.everybody.with_dedup(dedup), connection::Taken { accepted, place });
+            let (entrance, taken) = (state.entrances.everybody.for_port(port), connection::Taken { accepted, place });
             senders.spawn(caller.serve(said, taken, entrance, tls, closing, others));
             return Ok(());
         }
@@ -144,11 +144,11 @@ impl HttpState {
     }
 }
 
-async fn accept((socket, dedup): (Arc<TcpListener>, bool), places: Places, listener: Own<HttpMessage>) {
+async fn accept((socket, port): (Arc<TcpListener>, PortSettings), places: Places, listener: Own<HttpMessage>) {
     loop {
         let accepted = places.accept().await;
         let message = match socket.accept().await {
-            Ok((stream, _)) => HttpMessage::Accepted(stream, accepted, dedup),
+            Ok((stream, _)) => HttpMessage::Accepted(stream, accepted, port.clone()),
             // Out of descriptors, or a client that left in between: neither breaks the socket.
             Err(error) => {
                 tracing::warn!(%error, "a connection was not accepted");

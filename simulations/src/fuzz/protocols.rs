@@ -71,6 +71,9 @@ const RICH: &[(BodyKind, &[u8])] = &[
     (BodyKind::Gelf, br#"{"short_message":"x","full_message":"y","level":3,"_level":1,"_":2,"facility":"f","host":"h"}"#),
     (BodyKind::Journal, b"__CURSOR=s\n_HOSTNAME=h\n_COMM=c\nPRIORITY=3\nMESSAGE\n\x03\0\0\0\0\0\0\0a\n\xff\n\nA=1\n"),
     (BodyKind::Syslog, b"<38>Nov  4 20:00:00 h sshd[9]: x\n<189>52: r1: *Nov 14 2023 20:00:00.1 UTC: %A-5-B: y\0<1>2023-11-14T20:00:00+01:00 am a: z\r\n<1>1 - h a 1 2 [a b=\"c\\]\"][d b=\"\"] x\n"),
+    (BodyKind::Syslog, b"<189>7: pe1 RP/0/RP0/CPU0:Nov 14 19:59:58 : cfg[6]: %A-B-6-C : x\n<187>: 2023 Nov 14 19:59:58 CST: %A-3-B: y\n<1>1 - h a - - [a@1][b] z\n"),
+    (BodyKind::Journal, b"CONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=false\nMESSAGE=x\n\nCONTAINER_PARTIAL_ID=a\nCONTAINER_PARTIAL_LAST=true\nMESSAGE=y\n\n"),
+    (BodyKind::Gelf, b"{\"short_message\":\"x\",\"_file\":\"/var/log/pods/n_p_u/c/0.log\",\"_a.b\":1,\"_a_b\":NaN}\n{\n\"short_message\":\"[ERR] y\"\n}\n"),
     (BodyKind::Forward, b"\x94\xa1t\xce\x65\0\0\0\x82\xa3log\xa1x\xa1k\x81\x01\x93\xca\x3f\xc0\0\0\xd0\xff\xd4\x01\x02\x81\xa5chunk\xa1c\xc0\x92\xa1t\x91\x92\x92\xd7\0\x65\0\0\0\0\0\0\x01\x80\x80\x96\xa4PING\xa1h\xa1s\xa1d\xa0\xa0"),
 ];
 
@@ -133,7 +136,7 @@ fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String
                 as_chunk(pen, &body.slice(start..))?;
             }
         }
-        Framing::Journal => {}
+        Framing::Journal | Framing::JsonLines => {}
     }
     Ok(())
 }
@@ -193,7 +196,11 @@ pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mu
     if !is_whole {
         body = pen.pick(&good).to_vec();
         pen.damage(&mut body, WORDS, &good);
-        let siblings = [(BodyKind::Bulk, BodyKind::Document), (BodyKind::Splunk, BodyKind::SplunkRaw)];
+        let siblings = [
+            (BodyKind::Bulk, BodyKind::Document),
+            (BodyKind::Splunk, BodyKind::SplunkRaw),
+            (BodyKind::Gelf, BodyKind::JsonLines),
+        ];
         kind = siblings.iter().find(|(of, _)| *of == kind && pen.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
     note.input(if is_whole { "whole" } else { "damaged" }, &body);
@@ -201,7 +208,7 @@ pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mu
     if is_whole {
         as_written(kind, &body, &samples)?;
     }
-    if let Some(framing) = [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal]
+    if let Some(framing) = [Framing::Syslog, Framing::Gelf, Framing::Forward, Framing::Journal, Framing::JsonLines]
         .into_iter()
         .find(|framing| framing.kind() == kind)
     {

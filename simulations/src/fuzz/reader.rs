@@ -1,9 +1,12 @@
-//! Files and bodies as people have them: text, JSON, what container runtimes write, in several encodings, and damaged. They are read
+//! Files and bodies as people have them: text, stack traces, tables, JSON, what container runtimes write, in several encodings, and damaged. They are read
 //! alike however they are cut into pieces. Every line of text is a record or refused, and a good object loses no field.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use millpond::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
-use millpond::reader::{Entry, Manner, Reader, Refused, SNIFFED_BYTES};
+use millpond::normalize::{Normalizer, Source};
+use millpond::reader::{Entry, FileOptions, Manner, Multiline, Reader, Refused, SNIFFED_BYTES};
 use millpond::time::Moment;
 
 use super::pen::Pen;
@@ -39,6 +42,12 @@ const WORDS: &[&[u8]] = &[
     b"\"msg\":",
     b"{\"$date\":\"",
     b"1797883200",
+    b"\t",
+    b";",
+    b"NaN",
+    b"#Fields: date time a",
+    b"{\"Records\":[",
+    b"\tat a.B.c(B.java:1)\n",
 ];
 const TIMES: &[&str] = &[
     "2026-12-21T20:00:00.123456789Z",
@@ -54,6 +63,10 @@ const TIMES: &[&str] = &[
     "12/21/2026 8:00:00 PM",
     "01/02/2026 10:00:00",
     "yesterday",
+    "2026-12-21 17:00:00 -03",
+    "2026 Dec 21 14:00:00 CST",
+    "INFO 2026-12-21 20:00:00",
+    "type=X msg=audit(1797883200.000:42):",
     "I1221 20:00:00.123456       7 main.go:12]",
     "[21-Dec-2026 20:00:00 UTC]",
     "time=\"2026-12-21T20:00:00Z\" level=info",
@@ -73,7 +86,70 @@ const TEXTS: &[&str] = &[
 const NAMES: &[&str] =
     &["msg", "message", "time", "ts", "level", "log", "stream", "labels", "a", "a b", "@timestamp", "body", "user.id"];
 const VALUES: &[&str] =
-    &["7", "-1.5e3", "true", "\"x\"", "\"\"", "{\"a\":[1,{}]}", "[]", "\"a\\nb\"", "\"\\ud83d\\ude00\""];
+    &["7", "-1.5e3", "NaN", "true", "\"x\"", "\"\"", "{\"a\":[1,{}]}", "[]", "\"a\\nb\"", "\"\\ud83d\\ude00\""];
+
+const TRACE_LINES: &[&str] = &[
+    "2026-12-21 20:00:00 ERROR failed",
+    "2026-12-21 20:00:00 INFO started",
+    "java.io.IOException: no disk",
+    "\tat a.B.c(B.java:1)",
+    "    at run (/app.js:3:9) {",
+    "}",
+    "Caused by: a.B: x",
+    "\t... 3 more",
+    "/app.js:3",
+    "Node.js v22.1.0",
+    "Traceback (most recent call last):",
+    "  File \"a.py\", line 7",
+    "During handling of the above exception, another exception occurred:",
+    "panic: x",
+    "goroutine 1 [running]:",
+    "main.main()",
+    "\t/main.go:7 +0x1d",
+    "  indented",
+    "plain",
+    "",
+];
+const CELLS: &[&str] = &[
+    "x",
+    "7",
+    "",
+    "-",
+    "\"a,b\"",
+    "\"a\nb\"",
+    "\"\"\"\"",
+    "\"open",
+    "error",
+    "01/02/2026 10:00:00",
+    "2026-12-21T20:00:00Z",
+];
+
+fn traces(pen: &mut Pen) -> String {
+    let is_of_container = pen.one_in(3);
+    let line = |pen: &mut Pen| {
+        let prefix = format!("2026-12-21T20:00:00Z {} F ", pen.pick(&["stderr", "stderr", "stdout"]));
+        format!("{}{}\n", if is_of_container { &prefix } else { "" }, pen.pick(TRACE_LINES))
+    };
+    (0..pen.below(24)).map(|_| line(pen)).collect()
+}
+
+fn table(pen: &mut Pen) -> String {
+    let separator = pen.pick(&[",", ";", "\t", "|"]);
+    let title = pen.pick(&["", "", "A report\n", "Exported by,alice\n", "sep=;\n"]);
+    let header = pen.pick(&["time,level,message", "\"a\",b,c", "#Fields: date,time,a"]).replace(',', separator);
+    let row = |pen: &mut Pen| (0..2 + pen.below(3)).map(|_| pen.pick(CELLS)).collect::<Vec<_>>().join(separator) + "\n";
+    format!("{title}{header}\n{}", (0..pen.below(6)).map(|_| row(pen)).collect::<String>())
+}
+
+fn wrappers(pen: &mut Pen) -> String {
+    let wrapper = |pen: &mut Pen| {
+        let (before, after) =
+            (pen.pick(&["", "\"logGroup\": \"g\",\n"]), pen.pick(&["", ",\"nextToken\":\"t\"", ",\n\"n\":-1.5"]));
+        let items = format!("{{\"time\":1797883200}},{}", objects(pen, ",\n"));
+        format!("{{{before}\"Records\":[{}]{after}}}{}", items.trim_end_matches(','), pen.pick(&["", "\n"]))
+    };
+    (0..=pen.below(2)).map(|_| wrapper(pen)).collect()
+}
 
 /// A text of lines, each with its time.
 fn lines(pen: &mut Pen) -> String {
@@ -131,8 +207,12 @@ fn encoded(pen: &mut Pen, text: &str) -> (&'static str, Vec<u8>) {
 
 type Found = Vec<Result<Entry, Refused>>;
 
-fn read(manner: Manner, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> Found {
-    let mut reader = Reader::new(manner, Moment::utc(NOW));
+/// Reads a file if there are options, and a request body otherwise.
+fn read(manner: Manner, options: Option<&FileOptions>, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> Found {
+    let mut reader = match options {
+        Some(options) => Reader::of_file(manner, Moment::utc(NOW), options.clone()),
+        None => Reader::explicit(manner, Moment::utc(NOW)),
+    };
     let (mut found, mut at) = (Vec::new(), 0);
     while at < bytes.len() {
         let end = at + cut(bytes.len() - at);
@@ -148,11 +228,11 @@ fn read(manner: Manner, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> F
 /// What holds of every answer.
 fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
     let entries = || found.iter().flatten();
-    if let Some(long) = entries().find(|entry| entry.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
-        return Err(format!("a text of {} bytes in line {}", long.text.len(), long.line));
+    if let Some(long) = entries().find(|entry| entry.record.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
+        return Err(format!("a text of {} bytes in line {}", long.record.text.len(), long.line));
     }
     let is_text = manner == Manner::Text && std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
-    let joins = entries().any(|entry| entry.fields.iter().any(|(name, _)| name.as_str() == "stream"));
+    let joins = entries().any(|entry| entry.record.fields.iter().any(|(name, _)| name.as_str() == "stream"));
     let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count();
     if is_text && !joins && lines != found.len() && !bytes.starts_with(b"\xef\xbb\xbf") {
         return Err(format!("{lines} lines are {} records", found.len()));
@@ -160,22 +240,61 @@ fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
     Ok(())
 }
 
+/// However lines are joined, each is in exactly one record. Only the header of a table may be missing.
+fn keeps_lines(bytes: &[u8], found: &Found) -> Result<(), String> {
+    let Some(text) = std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['{', '\0', '\u{feff}'])) else {
+        return Ok(());
+    };
+    fn add<'t>(counts: &mut BTreeMap<&'t str, i64>, text: &'t str, count: i64) {
+        let lines = text.split('\n').map(str::trim_ascii).filter(|line| !line.is_empty());
+        lines.for_each(|line| *counts.entry(line).or_default() += count);
+    }
+    let mut counts = BTreeMap::new();
+    for line in text.split('\n') {
+        let whole = ["stdout", "stderr"]
+            .iter()
+            .find_map(|output| line.strip_prefix(&format!("2026-12-21T20:00:00Z {output} F ")));
+        if whole.is_none() && line.contains(" std") {
+            return Ok(());
+        }
+        add(&mut counts, whole.unwrap_or(line), 1);
+    }
+    found.iter().flatten().for_each(|entry| add(&mut counts, entry.record.text.as_str(), -1));
+    let is_header = |line: &str| line.contains([',', ';', '\t', '|']) || line.starts_with("sep=");
+    counts.retain(|_, count| *count != 0);
+    let is_kept = counts.len() <= 3 && counts.iter().all(|(line, count)| *count > 0 && is_header(line));
+    if is_kept || text.contains(['\t', ',', ';', '|']) && text.contains(" std") {
+        Ok(())
+    } else {
+        Err(format!("lines are missing or doubled: {counts:?}"))
+    }
+}
+
 /// A good object: each of its members is the time, the text, a label or a field, unless all of it is the text.
 fn keeps_members(pen: &mut Pen, note: &mut Note) -> Result<(), String> {
     let (text, count) = object(pen);
     note.input("a good object", text.as_bytes());
-    let found = read(Manner::Json, &Bytes::from(text.clone()), |left| left);
+    let found = read(Manner::Json, None, &Bytes::from(text.clone()), |left| left);
     let [Ok(entry)] = &found[..] else { return Err(format!("{text} is {found:?}")) };
-    let kept = entry.fields.len() + entry.labels.len() + usize::from(entry.time.is_some()) + 1;
-    if entry.text.as_str() == text || kept == count { Ok(()) } else { Err(format!("{text} is {entry:?}")) }
+    let kept =
+        entry.record.fields.len() + entry.record.labels.len() + usize::from(entry.record.time.nanos().is_some()) + 1;
+    // The members of inner objects come on top.
+    if entry.record.text.as_str() == text.replace("NaN", "\"NaN\"") || kept >= count {
+        Ok(())
+    } else {
+        Err(format!("{text} is {entry:?}"))
+    }
 }
 
 pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
     keeps_members(pen, note)?;
-    let (kind, text) = match pen.below(5) {
+    let (kind, text) = match pen.below(9) {
         0 | 1 => ("lines", lines(pen)),
         2 => ("objects", objects(pen, "\n")),
         3 => ("a list", format!("[{}]", objects(pen, ",\n "))),
+        4 | 5 => ("traces", traces(pen)),
+        6 => ("a table", table(pen)),
+        7 => ("wrappers", wrappers(pen)),
         _ => ("containers", containers(pen)),
     };
     let (encoding, mut bytes) = encoded(pen, &text);
@@ -189,10 +308,13 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
     note.input(if encoding.is_empty() { kind } else { encoding }, &bytes);
     let bytes = Bytes::from(bytes);
     let mut taken = false;
-    for manner in MANNERS {
-        let whole = read(manner, &bytes, |left| left);
+    let multiline = if pen.one_in(4) { "^2026".parse()? } else { Multiline::Traces };
+    let file = FileOptions { multiline, is_table: pen.one_in(4) };
+    let of_files = [(Manner::Any, Some(&file)), (Manner::Json, Some(&file))];
+    for (manner, options) in MANNERS.map(|manner| (manner, None)).into_iter().chain(of_files) {
+        let whole = read(manner, options, &bytes, |left| left);
         let most = if pen.one_in(2) { 8 } else { 4_096 };
-        let in_pieces = read(manner, &bytes, |left| {
+        let in_pieces = read(manner, options, &bytes, |left| {
             let is_first = left == bytes.len();
             if is_first { left.min(SNIFFED_BYTES) } else { 1 + pen.below(most.min(left)) }
         });
@@ -201,6 +323,11 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
         }
         judge(manner, &bytes, &whole)?;
         taken |= whole.iter().any(Result::is_ok);
+        if manner == Manner::Any {
+            keeps_lines(&bytes, &whole)?;
+            let normalizer = Normalizer::new(Moment::utc(NOW), Source { is_file: true, ..Source::default() });
+            whole.into_iter().flatten().for_each(|mut entry| normalizer.normalize(&mut entry.record));
+        }
     }
     Ok(taken)
 }

@@ -9,12 +9,13 @@ use serde::de::{DeserializeSeed as _, Deserializer, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::Log;
+use crate::json::mended;
+use crate::json::{Any, within};
+use crate::json::{Document, Nested};
 use crate::limits::{DOCUMENT_MEMBERS_MAX, JSON_DEPTH_MAX};
 use crate::protocol::ProtocolError;
-use crate::protocol::document::{Document, Each, Nested, each};
+use crate::protocol::document::{Each, each};
 use crate::protocol::gather::Gather;
-use crate::reader::json::{Any, within};
-use crate::reader::mended;
 use crate::record::Text;
 
 type Read<T> = Result<T, ProtocolError>;

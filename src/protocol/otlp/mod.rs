@@ -1,16 +1,18 @@
 //! OpenTelemetry logs. `protobuf.rs` and `json.rs` read the two encodings; what becomes of a record is decided here.
 //!
 //! Attributes of the resource that name a service or its place become labels. All other attributes are fields, as are severity, trace,
-//! span and scope. The body is the text; one that is no string is written as JSON.
+//! span and scope. The body is the text. A map is read as a document, and any other value is written as JSON.
 
 pub(super) mod json;
 pub(super) mod protobuf;
 
-use super::document::Document;
-use super::gather::{Found, Gather};
+use super::gather::Gather;
+use crate::json::Any;
+use crate::json::Document;
+use crate::normalize::{ORIGINAL_TIMESTAMP, RawRecord, flatten_into, in_likely_unit, level_of_fields};
 use crate::protocol::ProtocolError;
-use crate::reader::json::Any;
 use crate::record::Text;
+use crate::time::{Moment, Time};
 
 /// What changes with each start of a process stays a field: the pod, the job, `service.instance.id`.
 const LABELS: [&str; 14] = [
@@ -31,9 +33,9 @@ const LABELS: [&str; 14] = [
 ];
 
 /// What all records of a resource have.
-fn resource(attributes: Document) -> Found {
-    let mut shared = Found::default();
-    attributes.flatten_into(&mut shared.fields);
+fn resource(attributes: Document) -> RawRecord {
+    let mut shared = RawRecord::default();
+    flatten_into(attributes, &mut shared.fields);
     for name in LABELS {
         let value = shared.take(name);
         shared.label(name, value);
@@ -42,11 +44,11 @@ fn resource(attributes: Document) -> Found {
 }
 
 /// What all records of a scope have.
-fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> Found {
-    let mut shared = Found::default();
+fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> RawRecord {
+    let mut shared = RawRecord::default();
     shared.field("scope_name", name);
     shared.field("scope_version", version);
-    attributes.flatten_into(&mut shared.fields);
+    flatten_into(attributes, &mut shared.fields);
     shared
 }
 
@@ -67,33 +69,41 @@ struct Log {
 }
 
 impl Log {
-    fn take(self, gather: &mut Gather<'_>, resource: &Found, scope: &Found) -> Result<(), ProtocolError> {
-        gather.take(Ok(self.found(resource, scope))).map(drop)
+    fn take(self, gather: &mut Gather<'_>, resource: &RawRecord, scope: &RawRecord) -> Result<(), ProtocolError> {
+        gather.take(Ok(self.found(resource, scope, gather.moment()))).map(drop)
     }
 
-    fn found(self, resource: &Found, scope: &Found) -> Found {
-        let shared = scope.fields.len() + resource.fields.len();
-        let nanos = [self.time, self.observed].into_iter().find(|time| *time > 0);
-        let mut found = Found {
-            time: nanos.and_then(|nanos| i64::try_from(nanos).ok()),
-            text: self.body.map(|body| body.text).unwrap_or_default(),
-            labels: resource.labels.clone(),
-            fields: Vec::with_capacity(shared + self.attributes.0.len() + 3),
-            ..Found::default()
+    fn found(self, resource: &RawRecord, scope: &RawRecord, moment: &Moment) -> RawRecord {
+        let nanos = |time: u64| Some(in_likely_unit(i64::try_from(time).ok().filter(|time| *time > 0)?, moment.now));
+        let mut found = match self.body.as_ref().and_then(Any::members) {
+            Some(document) => RawRecord::of_document(document, nanos(self.time), moment),
+            None => {
+                let text = self.body.map(|body| body.text).unwrap_or_default();
+                RawRecord { time: nanos(self.time).into(), text, ..RawRecord::default() }
+            }
         };
-        if let (None, Some(nanos)) = (found.time, nanos) {
-            found.invalid_time(nanos.to_string().into());
+        if self.time > 0 && nanos(self.time).is_none() {
+            found.fields.push((ORIGINAL_TIMESTAMP, self.time.to_string().into()));
+            found.time = Time::Invalid;
+        } else if !found.time.is_readable() && self.observed > 0 {
+            found.time = nanos(self.observed).map_or(Time::Invalid, Time::At);
         }
+        found.labels.clone_from(&resource.labels);
+        found.fields.reserve_exact(scope.fields.len() + resource.fields.len() + self.attributes.0.len() + 3);
+        found.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
+        flatten_into(self.attributes, &mut found.fields);
+        // These come last, so that no attribute takes their names.
+        let attributes = found.fields.len();
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
         found.field("severity_text", self.severity_text);
         found.field("severity_number", number(self.severity_number));
+        found.level =
+            level_of_fields(found.fields[attributes..].iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
         found.field("trace_id", id(self.trace));
         found.field("span_id", id(self.span));
         found.field("flags", number(self.flags));
         found.field("event_name", self.event);
-        found.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
-        self.attributes.flatten_into(&mut found.fields);
         found
     }
 }

@@ -16,13 +16,14 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::Log;
+use crate::json::Any;
+use crate::json::{Document, Nested};
 use crate::limits::JSON_DEPTH_MAX;
+use crate::normalize::RawRecord;
 use crate::protocol::ProtocolError;
-use crate::protocol::document::{Document, Nested};
-use crate::protocol::gather::{Found, Gather};
+use crate::protocol::gather::Gather;
 use crate::protocol::judge;
 use crate::protocol::wire::{Fields, Value, bytes, fixed, malformed, number};
-use crate::reader::json::Any;
 use crate::record::Text;
 
 type Read<T> = Result<T, ProtocolError>;
@@ -113,7 +114,7 @@ impl<'b> Message<'b> {
         self.pair(1).map(|(name, value)| into.push(name, value))
     }
 
-    fn scope(&self) -> Read<Found> {
+    fn scope(&self) -> Read<RawRecord> {
         let (mut name, mut version, mut attributes) = (None, None, Document::default());
         for field in self.fields() {
             match field? {
@@ -154,7 +155,7 @@ pub(in crate::protocol) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Read
         of_resource.each(1, |resource| resource.each(1, |pair| pair.attribute(&mut attributes)))?;
         let resource = super::resource(attributes);
         of_resource.each(2, |of_scope| {
-            let mut scope = Found::default();
+            let mut scope = RawRecord::default();
             of_scope.each(1, |message| message.scope().map(|read| scope = read))?;
             of_scope.each(2, |log| log.log()?.take(gather, &resource, &scope))
         })

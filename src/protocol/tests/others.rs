@@ -42,11 +42,11 @@ fn an_old_syslog_time_is_of_the_last_twelve_months_whatever_its_host_is_called()
 fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() {
     let read = |latest| {
         let (body, acceptance) =
-            ("<14>1 1970-01-01T06:00:00Z - - - - - text".into(), Acceptance { now: 0, latest, oldest: None });
+            ("<14>1 2026-11-19T06:00:00Z - - - - - text".into(), Acceptance { now: NOW, latest, oldest: None });
         let intake = crate::protocol::decode(BodyKind::Syslog, &body, &acceptance, &Preset::default()).unwrap();
         (intake.streams[0].records[0].timestamp, intake.refusals.repairs.len() == 1)
     };
-    assert_eq!([read(6 * HOUR), read(0)], [(6 * HOUR, false), (0, true)]);
+    assert_eq!([read(NOW + 6 * HOUR), read(NOW)], [(NOW + 6 * HOUR, false), (NOW, true)]);
 }
 
 #[test]

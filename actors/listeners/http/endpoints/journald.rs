@@ -53,7 +53,7 @@ pub(in crate::listeners::http) async fn upload(
                 Flush::Full
             }
             Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
-                Flush::Whole
+                Flush::Paused
             }
             Err(_) => return Err(Refused::new(StatusCode::REQUEST_TIMEOUT, "the body makes no progress")),
         };

@@ -43,7 +43,7 @@ pub(super) fn encode(framing: Framing, messages: &[Message], id: Option<u64>) ->
     let each = messages.iter();
     match framing {
         Framing::Syslog => each.flat_map(syslog).collect(),
-        Framing::Gelf => each.flat_map(gelf).collect(),
+        Framing::Gelf | Framing::JsonLines => each.flat_map(gelf).collect(),
         Framing::Journal => {
             each.enumerate().flat_map(|(at, message)| journal(message, id.map(|id| (id, at)))).collect()
         }
@@ -57,7 +57,8 @@ pub(super) fn ack(id: u64) -> Vec<u8> {
 }
 
 fn syslog(Message { time, service, line, .. }: &Message) -> Vec<u8> {
-    let time = time.text(|nanos| chrono::DateTime::from_timestamp_nanos(nanos).to_rfc3339());
+    let time =
+        time.text(|nanos| jiff::Timestamp::from_nanosecond(nanos.into()).expect("every i64 is in range").to_string());
     let message = format!("<14>1 {} - {service} - - - {line}", time.as_deref().unwrap_or(UNREADABLE));
     format!("{} {message}", message.len()).into()
 }

@@ -1,6 +1,10 @@
 //! Pieces of JSON that readers share: text that stays in its buffer, values that are skipped, and values that are
 //! kept as text. Nesting is bounded by `JSON_DEPTH_MAX` in all of them; the forms that decoders know are shallower.
 
+mod document;
+pub(crate) mod members;
+mod mend;
+
 use std::borrow::Cow;
 use std::fmt;
 
@@ -9,6 +13,8 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
+pub(crate) use self::document::{Document, Nested};
+pub(crate) use self::mend::{mended, quote_non_finite};
 use crate::limits::JSON_DEPTH_MAX;
 use crate::record::Text;
 
@@ -214,7 +220,7 @@ fn compact<E: Error>(written: &str, mut depth: usize) -> Result<Cow<'_, str>, E>
 /// The bytes of the string that begins here, with its quotes.
 fn string_length(bytes: &[u8]) -> usize {
     let mut at = 1;
-    while let Some(next) = memchr::memchr2(b'"', b'\\', &bytes[at..]) {
+    while let Some(next) = bytes.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
         at += next + 1;
         if bytes[at - 1] == b'"' {
             return at;

@@ -5,18 +5,18 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::document::Document;
-use crate::reader::json::{Any, AnyText, within};
+use super::{Any, AnyText, Document, within};
 use crate::record::Text;
 
 /// Names that nearly every record of some protocol has. A constant is cheaper than a share in the body.
-const USUAL_NAMES: [&str; 13] = [
+const USUAL_NAMES: [&str; 14] = [
     "@timestamp",
     "event",
     "fields",
     "host",
     "level",
     "message",
+    "msg",
     "service",
     "service.name",
     "service_name",
@@ -27,7 +27,7 @@ const USUAL_NAMES: [&str; 13] = [
 ];
 
 /// Without the white space of JSON at its start.
-pub(super) fn trimmed(json: &str) -> &str {
+pub(crate) fn trimmed(json: &str) -> &str {
     &json[json.bytes().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count()..]
 }
 
@@ -116,7 +116,7 @@ impl<'b> Cursor<'b> {
 }
 
 /// The object at the start of `json`, which lies in `body`, and what follows it behind white space.
-pub(super) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(Document, &'b str)> {
+pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(Document, &'b str)> {
     let (mut cursor, mut document) = (Cursor { body, rest: json }, Document(Vec::with_capacity(8)));
     cursor.eat('{')?;
     let mut more = !cursor.rest.starts_with('}');

@@ -3,24 +3,26 @@
 //! ```text
 //! <165>1 2026-12-21T20:00:00.1Z web-1 app 900 ID7 [origin@1 ip="10.0.0.1"] text
 //! <38>Dec 21 20:00:00 web-1 sshd[900]: text          also with a year, in RFC 3339, and without time, host or tag
-//! <189>52: *Dec 21 20:00:00.123 UTC: %SYS-5-CONFIG_I: text
+//! <189>52: Dec 21 20:00:00.123 UTC: %SYS-5-CONFIG_I: text      see `cisco.rs`
 //! ```
 //!
 //! The host becomes a label, the application the service. A sender hears of no refusal. So what is not understood stays in the text, and
 //! the field `syslog_error` says so. Without a length, a message goes on until a zero byte or a line that starts another message.
 
+mod cisco;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::gather::{Found, Gather, Pairs};
-use super::level::Level;
+use super::gather::Gather;
 use super::{Framer, Framing, ProtocolError};
+use crate::encoding;
+use crate::json::within;
 use crate::limits::{LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX, REQUEST_BYTES_MAX};
-use crate::reader::json::within;
-use crate::reader::{SEVERITIES, line_text};
+use crate::normalize::{Level, Pairs, RawRecord, SEVERITIES};
 use crate::record::Text;
-use crate::time::{MONTHS, Moment};
+use crate::time::{MONTHS, Moment, Time};
 
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
@@ -28,6 +30,9 @@ const FACILITIES: [&str; 24] = [
 ];
 /// The longest word of a header: RFC 5424 allows so much for a host.
 const WORD_BYTES_MAX: usize = 255;
+/// The ids of structured data that need no `@`, and the longest id (RFC 5424, sections 6 and 7).
+const REGISTERED_IDS: [&str; 3] = ["timeQuality", "origin", "meta"];
+const ID_BYTES_MAX: usize = 32;
 /// `Dec 21 20:00:00`
 const OLD_TIME_BYTES: usize = 15;
 const DAY: i64 = 86_400 * 1_000_000_000;
@@ -110,8 +115,11 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 struct Message<'m, 'g> {
     whole: &'m Text,
     gather: &'m mut Gather<'g>,
+    /// Zones lie ahead by less than a day, so a local time up to then is still read.
+    tomorrow: &'m Moment,
     host: Option<&'m str>,
-    found: Found,
+    severity: Option<u8>,
+    found: RawRecord,
 }
 
 impl<'m> Message<'m, '_> {
@@ -128,9 +136,9 @@ impl<'m> Message<'m, '_> {
     }
 
     /// A time that is not understood, or of a clock that is ahead, stays as a field.
-    fn time(&mut self, time: Option<i64>, written: &str) {
+    fn time(&mut self, time: Time, written: &str) {
         self.found.time = time;
-        if time.is_none_or(|time| self.gather.is_ahead(time)) {
+        if time.nanos().is_none_or(|time| self.gather.is_ahead(time)) {
             self.field("timestamp", Some(written));
         }
     }
@@ -140,7 +148,7 @@ impl<'m> Message<'m, '_> {
         let priority: u8 = digits.parse().ok()?;
         self.found.field("facility", Some(Text::from_static(FACILITIES.get(usize::from(priority >> 3))?)));
         self.found.field("severity", Some(Text::from_static(SEVERITIES[usize::from(priority & 7)])));
-        self.found.level = Some(Level::of_severity(priority & 7));
+        self.severity = Some(priority & 7);
         Some(rest)
     }
 
@@ -151,9 +159,13 @@ impl<'m> Message<'m, '_> {
             (*place, rest) = word(rest)?;
         }
         let [written, host, application, process, id] = words;
-        let time = self.gather.moment.read(written).filter(|_| written.len() > 9);
         // Without either, it is a text that begins with a 1.
-        (time.is_some() || written == "-").then(|| self.time(time, written))?;
+        let is_date = written.len() > 9 && written.get(..4).is_some_and(is_number);
+        match written {
+            "-" => {}
+            _ if is_date => self.time(self.tomorrow.parse(written), written),
+            _ => return None,
+        }
         self.host = Some(host);
         self.found.label("service_name", self.part(Some(application)));
         self.field("procid", Some(process));
@@ -169,14 +181,21 @@ impl<'m> Message<'m, '_> {
         Some(rest.trim_start_matches('\u{feff}'))
     }
 
-    /// The parameters of all elements, and the text. A name that is taken gets the id of its element before it.
+    /// The parameters of all elements, and the text. A name that is taken gets the id of its element before it. An element without
+    /// parameters becomes a field with its id as the name.
     fn structured(&self, text: &'m str) -> Option<(Pairs, &'m str)> {
         let (mut fields, mut rest) = (Pairs::new(), text.strip_prefix('-').unwrap_or(text));
         while let Some(element) = rest.strip_prefix('[') {
             let id;
             (id, rest) = element.split_at(element.find([' ', ']'])?);
-            // `[INFO] text` of a sender that leaves the structured data out.
-            rest.starts_with(' ').then_some(())?;
+            if rest.starts_with(']') {
+                // A lone `[INFO]` is the text of a sender that leaves the structured data out.
+                let is_element =
+                    id.contains('@') || REGISTERED_IDS.contains(&id) || !fields.is_empty() || rest.starts_with("][");
+                (is_element && (1..=ID_BYTES_MAX).contains(&id.len()) && fields.len() < METADATA_FIELDS_MAX - 8)
+                    .then_some(())?;
+                fields.push((within(self.whole.buffer(), id), Text::from_static("true")));
+            }
             while let Some(parameter) = rest.strip_prefix(' ') {
                 let (name, after) =
                     parameter.split_once('=').filter(|(name, _)| !name.is_empty() && !name.contains([' ', ']']))?;
@@ -194,9 +213,9 @@ impl<'m> Message<'m, '_> {
         (text.len() - rest.len() <= METADATA_BYTES_MAX / 2).then_some((fields, after))
     }
 
-    /// The time that a text begins with, and its length. Zones lie ahead by less than a day.
+    /// The time that a text begins with, and its length.
     fn old_time(&self, text: &str) -> Option<(i64, usize)> {
-        let moment = Moment { now: self.gather.moment.now.saturating_add(DAY), ..self.gather.moment };
+        let moment = self.tomorrow;
         let longest = moment.read_start(text.as_bytes());
         let is_closed = |(_, length): &(i64, usize)| {
             let (time, rest) = text.split_at(*length);
@@ -209,22 +228,38 @@ impl<'m> Message<'m, '_> {
         longest.filter(is_closed).or_else(usual).or_else(|| exactly(word(text)?.0))
     }
 
-    /// Reads a time, with the number of the message and the host that Cisco writes before it. Gives what follows.
+    /// Reads a time, with the sequence number and the host that devices write before it. Gives what follows.
     fn old_header(&mut self, text: &'m str) -> Option<&'m str> {
         let (mut rest, mut sequence, mut host) = (text, None, None);
         loop {
             let written = rest.trim_start_matches(['*', '.', ' ']);
             if let Some((time, length)) = self.old_time(written) {
-                self.time(Some(time), &written[..length]);
+                let time = if rest.starts_with('*') { Time::Invalid } else { Time::At(time) };
+                self.time(time, &written[..length]);
                 self.field("sequence", sequence);
                 self.host = host;
                 return Some(&written[length..]);
             }
-            let (before, after) = word(rest).filter(|_| host.is_none())?;
-            let before = before.strip_suffix(':').filter(|before| is_number(before) || sequence.is_some())?;
-            *if sequence.is_none() { &mut sequence } else { &mut host } = Some(before);
+            let (before, after) = word(rest)?;
+            let before =
+                before.strip_suffix(':').filter(|before| is_number(before) || sequence.is_some() && host.is_none())?;
+            *if is_number(before) { &mut sequence } else { &mut host } = Some(before);
             rest = after;
         }
+    }
+
+    /// Reads the header of a Cisco device and gives the text.
+    fn cisco(&mut self, text: &'m str) -> Option<&'m str> {
+        let (header, text) = cisco::split(text, self.tomorrow)?;
+        if let Some((time, written)) = header.time {
+            self.time(time, written);
+        }
+        self.host = header.host;
+        let cisco::Header { sequence, node, process, uptime, .. } = header;
+        for (name, value) in [("sequence", sequence), ("node", node), ("process", process), ("uptime", uptime)] {
+            self.field(name, value);
+        }
+        Some(text)
     }
 
     /// Reads what there is of a header of RFC 3164 and gives the text.
@@ -250,11 +285,12 @@ impl<'m> Message<'m, '_> {
     }
 }
 
-fn found(whole: &Text, gather: &mut Gather<'_>) -> Found {
-    let found = Found { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..Found::default() };
-    let (mut message, line) = (Message { whole, gather, host: None, found }, whole.as_str());
+fn found(whole: &Text, tomorrow: &Moment, gather: &mut Gather<'_>) -> RawRecord {
+    let found =
+        RawRecord { service: Some(Text::from_static("syslog")), fields: Vec::with_capacity(4), ..RawRecord::default() };
+    let (mut message, line) = (Message { whole, gather, tomorrow, host: None, severity: None, found }, whole.as_str());
     let text = match message.priority(line) {
-        Some(rest) => message.modern(rest).unwrap_or_else(|| message.old(rest)),
+        Some(rest) => message.modern(rest).or_else(|| message.cisco(rest)).unwrap_or_else(|| message.old(rest)),
         None => {
             message.flag("it has no priority");
             line
@@ -263,14 +299,15 @@ fn found(whole: &Text, gather: &mut Gather<'_>) -> Found {
     if text.len() > LINE_BYTES_MAX {
         message.flag("the text was cut");
     }
-    let host = message.part(message.host).or_else(|| message.gather.preset.get("host"));
-    message.found.label("host", host);
-    Found { text: within(whole.buffer(), text), ..message.found }
+    message.found.label("host", message.part(message.host));
+    let level = message.severity.map(|severity| Level::of_priority(severity, text.as_bytes()));
+    RawRecord { level, text: within(whole.buffer(), text), ..message.found }
 }
 
 /// The last message may lack its end.
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
+    let tomorrow = Moment { now: gather.moment().now.saturating_add(DAY), ..gather.moment().clone() };
     while !rest.is_empty() {
         let (frame, count) = (framer.next(rest)?.unwrap_or(rest.len()), counted(rest));
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
@@ -282,9 +319,9 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
         {
             message = shorter;
         }
-        let text = line_text(&body.slice_ref(message));
+        let text = encoding::text(&body.slice_ref(message));
         if !text.is_empty() {
-            let mut found = found(&text, gather);
+            let mut found = found(&text, &tomorrow, gather);
             found.field(
                 "syslog_error",
                 count.filter(|message| message.end > frame).map(|_| Text::from_static("it broke off")),

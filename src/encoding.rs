@@ -88,14 +88,14 @@ pub fn sniff(start: &[u8]) -> Result<Encoding, Unreadable> {
 
 /// Turns pieces of a file into UTF-8, but for single bytes, which are looked at line by line.
 #[derive(Debug, Default)]
-pub(super) struct Decoder {
+pub(crate) struct Decoder {
     encoding: Option<Encoding>,
     /// What is not a whole character yet, or not enough to tell the encoding.
     held: Vec<u8>,
 }
 
 impl Decoder {
-    pub(super) fn decode(&mut self, piece: Bytes, is_end: bool) -> Bytes {
+    pub(crate) fn decode(&mut self, piece: Bytes, is_end: bool) -> Bytes {
         let piece = if self.held.is_empty() { piece } else { [&self.held[..], &piece].concat().into() };
         self.held.clear();
         let encoding = match self.encoding {

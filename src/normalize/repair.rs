@@ -3,12 +3,11 @@
 //! Fields that do not fit move into the line, which becomes a JSON object, so nothing is lost. Only if that line would be too long is
 //! anything truncated, and the field [`TRUNCATED`] then names what was cut.
 
-use super::document::Nested;
 use super::level::DETECTED_LEVEL;
+use crate::json::{Any, Nested};
 use crate::limits::{
     DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
 };
-use crate::reader::json::Any;
 use crate::record::Text;
 
 /// The field that lists what was cut: `line`, and the names of fields.

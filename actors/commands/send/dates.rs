@@ -1,0 +1,82 @@
+//! Decides the order of day and month once for each input.
+//!
+//! At the first date that is valid in both orders, a file is read once more from start to end. A pipe cannot be, so its records wait a
+//! moment for a date that shows the order.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use millpond::reader::{Entry, Reader, Refused};
+use millpond::time::{DateEvidence, DateOrder};
+use millpond_actors::client::input;
+
+/// How much of a pipe waits at most, and for how long.
+const HELD_BYTES_MAX: usize = 32 << 20;
+const HELD_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// How to look ahead in an input. It is done once.
+pub(super) enum Lookahead {
+    File(PathBuf, Box<Reader>),
+    Pipe,
+}
+
+pub(super) struct Dates {
+    /// The value of `--date-order`.
+    given: Option<DateOrder>,
+    evidence: DateEvidence,
+    lookahead: Option<Lookahead>,
+    held: VecDeque<Result<Entry, Refused>>,
+    /// While records wait: since when, and their bytes.
+    waiting: Option<(Instant, usize)>,
+}
+
+impl Dates {
+    pub(super) fn new(given: Option<DateOrder>, lookahead: Lookahead) -> Self {
+        let lookahead = given.is_none().then_some(lookahead);
+        Self { given, evidence: DateEvidence::default(), lookahead, held: VecDeque::new(), waiting: None }
+    }
+
+    pub(super) fn order(&self) -> Option<DateOrder> {
+        self.given.or(self.evidence.order())
+    }
+
+    /// Releases the records that wait, because the pipe has paused or ended.
+    pub(super) fn stop_waiting(&mut self) {
+        self.waiting = None;
+    }
+
+    /// The next record of a reader that need not wait.
+    pub(super) fn next(&mut self, reader: &mut Reader) -> Option<Result<Entry, Refused>> {
+        loop {
+            let may_wait =
+                |(since, bytes): &(Instant, usize)| since.elapsed() < HELD_TIME_MAX && *bytes < HELD_BYTES_MAX;
+            self.waiting = self.waiting.filter(|waiting| may_wait(waiting) && self.evidence.order().is_none());
+            if self.waiting.is_none() && !self.held.is_empty() {
+                return self.held.pop_front();
+            }
+            let read = reader.next_entry()?;
+            if let Ok(entry) = &read {
+                self.observe(entry);
+            }
+            let Some((_, bytes)) = &mut self.waiting else { return Some(read) };
+            *bytes += size_of::<Entry>() + read.as_ref().map_or(0, |entry| entry.record.text.len());
+            self.held.push_back(read);
+        }
+    }
+
+    fn observe(&mut self, entry: &Entry) {
+        self.evidence.add(entry.record.time);
+        match self.lookahead.take_if(|_| entry.record.time.is_ambiguous()) {
+            // If the file cannot be read now, the first reading reports that.
+            Some(Lookahead::File(path, reader)) => {
+                if let Ok(mut file) = input::open(&path) {
+                    let piece = || input::piece(&mut *file).ok().filter(|piece| !piece.is_empty());
+                    self.evidence = reader.survey_dates(self.evidence, std::iter::from_fn(piece));
+                }
+            }
+            Some(Lookahead::Pipe) => self.waiting = Some((Instant::now(), 0)),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The flags that say how `send` reads its input.
+
+use std::path::Path;
+
+use clap::Args as ClapArgs;
+use millpond::normalize::{Normalizer, Source};
+use millpond::reader::{FileOptions, Multiline, Reader};
+use millpond::time::{DateOrder, Moment, Zone};
+use millpond_actors::client::input::Format;
+use millpond_actors::clock::local_zone;
+
+use super::dates::{Dates, Lookahead};
+use crate::commands::now;
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Order {
+    /// 01/02/2026 is 1 February
+    Dmy,
+    /// 01/02/2026 is 2 January
+    Mdy,
+}
+
+#[derive(ClapArgs, Clone, Debug, Default)]
+pub(super) struct Reading {
+    /// How lines are read
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
+    /// A line that matches starts a record, and other lines continue it; `off` joins nothing [default: join stack traces]
+    #[arg(long, value_name = "REGEX|off")]
+    multiline: Option<Multiline>,
+    /// The zone of times that name none, such as Europe/Berlin, UTC or +08:00 [default: this machine's]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    timezone: Option<Zone>,
+    /// The order of day and month in dates such as 01/02/2026 [default: what the other dates of the file show]
+    #[arg(long, value_enum, value_name = "ORDER")]
+    date_order: Option<Order>,
+}
+
+/// The path under which an input can be opened again, if it is a regular file.
+pub(super) fn regular_file(input: &Path) -> Option<&Path> {
+    let path = if input.as_os_str() == "-" { Path::new("/dev/stdin") } else { input };
+    path.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(path)
+}
+
+impl Reading {
+    /// Says why these flags do not go together.
+    pub(super) fn conflict(&self) -> Option<&'static str> {
+        let conflicts = self.format == Format::Plain && matches!(self.multiline, Some(Multiline::Start(_)));
+        conflicts.then_some("--format plain never joins lines: leave out --format or --multiline")
+    }
+
+    fn moment(&self) -> Moment {
+        Moment { now: now(), zone: self.timezone.clone().unwrap_or_else(local_zone) }
+    }
+
+    /// A reader at the start of a file.
+    pub(super) fn reader(&self, file: &Path) -> Reader {
+        let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let is_table = self.format == Format::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
+        let options = FileOptions { multiline: self.multiline.clone().unwrap_or_default(), is_table };
+        Reader::of_file(self.format.manner(), self.moment(), options)
+    }
+
+    pub(super) fn normalizer(&self, file: &Path) -> Normalizer {
+        let path = std::path::absolute(file).ok().and_then(|path| Some(path.to_str()?.into()));
+        Normalizer::new(self.moment(), Source { path, is_file: true, ..Source::default() })
+    }
+
+    pub(super) fn dates(&self, file: &Path) -> Dates {
+        let given = self.date_order.map(|order| match order {
+            Order::Dmy => DateOrder::DayFirst,
+            Order::Mdy => DateOrder::MonthFirst,
+        });
+        let again = |path: &Path| Lookahead::File(path.to_owned(), Box::new(self.reader(file)));
+        Dates::new(given, regular_file(file).map_or(Lookahead::Pipe, again))
+    }
+}

@@ -1,0 +1,127 @@
+//! The members of one JSON object, or of a map in another encoding.
+
+use bytes::Bytes;
+
+use super::{Any, members, mended};
+use crate::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LINE_BYTES_MAX};
+use crate::record::Text;
+
+/// Members in the order they were sent; null is absent.
+#[derive(Debug, Default)]
+pub(crate) struct Document(pub(crate) Vec<(Text, Any)>);
+
+impl Any {
+    pub(crate) fn string(text: Text) -> Self {
+        Self { text, is_string: true }
+    }
+
+    /// A value that is written as JSON.
+    pub(crate) fn json(written: impl ToString) -> Self {
+        Self { text: written.to_string().into(), is_string: false }
+    }
+
+    /// JSON has no word for a number that is not finite.
+    pub(crate) fn number(number: f64) -> Self {
+        Self { text: format!("{number:?}").into(), is_string: !number.is_finite() }
+    }
+
+    pub(crate) fn is_object(&self) -> bool {
+        !self.is_string && self.text.as_bytes().starts_with(b"{")
+    }
+
+    /// Its members, where it is an object.
+    pub(crate) fn members(&self) -> Option<Document> {
+        self.is_object().then(|| Document::read(self.text.buffer())).flatten()
+    }
+}
+
+/// A JSON list or object that is being written.
+pub(crate) struct Nested(Vec<u8>);
+
+impl Nested {
+    pub(crate) fn list() -> Self {
+        Self(vec![b'['])
+    }
+
+    pub(crate) fn object() -> Self {
+        Self(vec![b'{'])
+    }
+
+    /// Adds an item, or with a name a member. One that no record could hold is cut, and its record is marked as truncated.
+    pub(crate) fn push(&mut self, name: Option<&Text>, value: Option<&Any>) {
+        let json = &mut self.0;
+        if json.len() > LINE_BYTES_MAX {
+            return;
+        }
+        let quote = |json: &mut Vec<u8>, text: &Text| {
+            let text = text.as_str();
+            let text = &text[..text.ceil_char_boundary(LINE_BYTES_MAX)];
+            serde_json::to_writer(json, text).expect("memory takes every write");
+        };
+        if json.len() > 1 {
+            json.push(b',');
+        }
+        if let Some(name) = name {
+            quote(json, name);
+            json.push(b':');
+        }
+        match value {
+            Some(Any { text, is_string: true }) => quote(json, text),
+            Some(Any { text, .. }) => json.extend_from_slice(text.as_bytes()),
+            None => json.extend_from_slice(b"null"),
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Any {
+        self.0.push(if self.0[0] == b'[' { b']' } else { b'}' });
+        Any { text: Text::from_utf8(self.0.into()).expect("made of texts"), is_string: false }
+    }
+}
+
+impl Document {
+    /// Reads an object that takes all of these bytes, after mending it if necessary.
+    pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
+        Self::read_exactly(bytes).or_else(|| Self::read_exactly(&mended(bytes)?))
+    }
+
+    /// Reads an object that takes all of these bytes and is valid as it stands.
+    pub(crate) fn read_exactly(bytes: &Bytes) -> Option<Self> {
+        let (document, rest) = members::read(bytes, std::str::from_utf8(bytes).ok()?)?;
+        rest.is_empty().then_some(document)
+    }
+
+    /// Adds a member. Those past the bound are left out, and a record with that many is marked as truncated.
+    #[inline]
+    pub(crate) fn push(&mut self, name: Text, value: Option<Any>) {
+        if let Some(value) = value
+            && self.0.len() < DOCUMENT_MEMBERS_MAX + DOCUMENT_MEMBERS_SPARE
+        {
+            self.0.push((name, value));
+        }
+    }
+
+    pub(crate) fn position(&self, wanted: &str) -> Option<usize> {
+        self.0.iter().position(|(name, _)| name.as_bytes() == wanted.as_bytes())
+    }
+
+    /// Takes a member away.
+    pub(crate) fn take(&mut self, wanted: &str) -> Option<Any> {
+        Some(self.0.remove(self.position(wanted)?).1)
+    }
+
+    pub(crate) fn take_text(&mut self, wanted: &str) -> Option<Text> {
+        self.take(wanted).map(|value| value.text)
+    }
+
+    /// The object as compact JSON.
+    pub(crate) fn to_json(&self) -> Text {
+        let mut whole = Nested::object();
+        self.0.iter().for_each(|(name, value)| whole.push(Some(name), Some(value)));
+        whole.finish().text
+    }
+
+    /// The value of a member, as text.
+    pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
+        Some(&self.0[self.position(wanted)?].1.text)
+    }
+}

@@ -1,0 +1,206 @@
+//! Turns a JSON document, or a map like it, into a record: one member is the text, one the time, and the others are fields.
+//!
+//! Members of inner objects become fields with dotted names. A document without a text, or with more than a record has room for in its
+//! fields, is stored whole as the text. So no member is lost, unless that text would be too long as well: see `repair.rs`.
+
+use bytes::Bytes;
+
+use super::time::{any_time_of_value, time_of_value};
+use super::{Pairs, RawRecord};
+use crate::encoding;
+use crate::json::{Any, Document};
+use crate::limits::{
+    DOCUMENT_MEMBERS_MAX, LABEL_NAME_BYTES_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
+};
+use crate::record::Text;
+use crate::time::{Moment, Time};
+
+/// Fields of a document, and their bytes. Its protocol and normalization add a few more.
+const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
+const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
+
+/// What the name of a member says that it is. Among several, the lowest rank wins, and then the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Time(u8),
+    Text(u8),
+    Other,
+}
+
+/// Names from this rank on often mean something other than the time of the record.
+const VAGUE_TIME: u8 = 2;
+
+pub(crate) fn role(name: &[u8]) -> Role {
+    let mut lower = [0; 20];
+    let name = match lower.get_mut(..name.len()) {
+        Some(lower) if name.iter().any(u8::is_ascii_uppercase) => {
+            lower.copy_from_slice(name);
+            lower.make_ascii_lowercase();
+            lower
+        }
+        Some(_) | None => name,
+    };
+    match name {
+        b"@timestamp" => Role::Time(0),
+        b"ts"
+        | b"timestamp"
+        | b"time"
+        | b"_time"
+        | b"@t"
+        | b"datetime"
+        | b"asctime"
+        | b"timemillis"
+        | b"timeunixnano"
+        | b"eventtime"
+        | b"timecreated"
+        | b"timegenerated"
+        | b"__realtime_timestamp" => Role::Time(1),
+        b"t" | b"date" | b"instant" | b"created" | b"time_local" | b"time_iso8601" => Role::Time(VAGUE_TIME),
+        b"message" | b"msg" | b"_msg" | b"@m" | b"renderedmessage" => Role::Text(0),
+        b"line" | b"log" | b"text" | b"short_message" => Role::Text(1),
+        b"body" | b"event" => Role::Text(2),
+        _ => Role::Other,
+    }
+}
+
+/// Which members of a document are its text and its time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Layout {
+    pub(crate) text_at: Option<usize>,
+    /// `None` if the member that has the time stays a field.
+    pub(crate) time_at: Option<usize>,
+    pub(crate) time: Time,
+}
+
+impl Layout {
+    pub(crate) fn of(document: &Document, moment: &Moment) -> Self {
+        let (mut layout, mut time_rank, mut text_rank) = (Self::default(), u8::MAX, (true, u8::MAX));
+        for (at, (name, value)) in document.0.iter().enumerate() {
+            match role(name.as_bytes()) {
+                Role::Time(rank) if rank < time_rank => match time_of_value(value.text.as_str(), moment) {
+                    time if time.is_readable() => (layout.time, layout.time_at, time_rank) = (time, Some(at), rank),
+                    // A small number under `time` is a duration, so nothing is wrong with it.
+                    Time::Absent if name.as_bytes().eq_ignore_ascii_case(b"time") => {}
+                    _ if rank < VAGUE_TIME && layout.time_at.is_none() => layout.time = Time::Invalid,
+                    _ => {}
+                },
+                // What is called a message is one, whatever its type. An empty text counts only if there is no other.
+                Role::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
+                    (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));
+                }
+                Role::Time(_) | Role::Text(_) | Role::Other => {}
+            }
+        }
+        // The original of a date with two meanings must survive if its order is never decided.
+        layout.time_at = layout.time_at.filter(|_| layout.time.nanos().is_some());
+        layout
+    }
+
+    /// Falls back on an explicit timestamp, however implausible it is.
+    fn or_explicit_time(self, document: &Document, moment: &Moment) -> Self {
+        let explicit = |(at, (name, value)): (usize, &(Text, Any))| {
+            let is_explicit = matches!(role(name.as_bytes()), Role::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
+            let nanos = is_explicit.then(|| any_time_of_value(value.text.as_str(), moment).nanos())??;
+            Some(Self { time: Time::At(nanos), time_at: Some(at), ..self })
+        };
+        if self.time.is_readable() { self } else { document.0.iter().enumerate().find_map(explicit).unwrap_or(self) }
+    }
+}
+
+/// Adds a field, or the members of an object as long as they fit beside `later` other fields.
+fn flatten(fields: &mut Pairs, name: Text, value: Any, later: usize) {
+    let fits = |inner: &Document| {
+        let named = inner.0.iter().all(|(member, _)| name.len() + member.len() < LABEL_NAME_BYTES_MAX);
+        named && !inner.0.is_empty() && fields.len() + inner.0.len() + later <= FIELDS_MAX
+    };
+    let inner = (value.text.len() <= BYTES_MAX).then(|| value.members()).flatten();
+    let Some(inner) = inner.filter(fits) else { return fields.push((name, value.text)) };
+    for (left, (member, value)) in (0..inner.0.len()).rev().zip(inner.0) {
+        flatten(fields, [name.as_str(), ".", member.as_str()].concat().into(), value, later + left);
+    }
+}
+
+/// Adds all members of a document to the fields of a record.
+pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
+    // The level comes on top.
+    fields.reserve_exact(document.0.len() + 1);
+    for (later, (name, value)) in (0..document.0.len()).rev().zip(document.0) {
+        flatten(fields, name, value, later);
+    }
+}
+
+impl RawRecord {
+    /// The record of a document. `time` is what its protocol says beside it; a timestamp within it then stays a field.
+    pub(crate) fn of_document(document: Document, time: Option<i64>, moment: &Moment) -> Self {
+        let layout = Layout::of(&document, moment);
+        let layout = time.map_or(layout, |nanos| Layout { time: Time::At(nanos), time_at: None, ..layout });
+        Self::of_layout(document, layout, None)
+    }
+
+    /// The record of a document whose text is the member of this name.
+    pub(crate) fn of_member(document: Document, name: &str, time: Option<i64>) -> Self {
+        let layout = Layout { text_at: document.position(name), time_at: None, time: time.into() };
+        Self::of_layout(document, layout, None)
+    }
+
+    /// The record of a document on `/api/v1/records`. That route promises its timestamps, inner objects as JSON fields, and a refusal
+    /// of too many fields. So the members of inner objects are only added, as far as there is room.
+    pub(crate) fn of_explicit(document: Document, layout: Layout, source: &Bytes, moment: &Moment) -> Self {
+        let layout @ Layout { text_at, time_at, time } = layout.or_explicit_time(&document, moment);
+        if text_at.is_none() {
+            return Self::of_layout(document, layout, Some(source));
+        }
+        let (mut record, mut inner) = (Self { time, ..Self::default() }, Pairs::new());
+        record.fields.reserve_exact(document.0.len());
+        for (at, (name, value)) in document.0.into_iter().enumerate() {
+            if Some(at) == text_at {
+                record.text = value.text;
+            } else if Some(at) != time_at {
+                if value.is_object() {
+                    flatten(&mut inner, name.clone(), value.clone(), 0);
+                }
+                record.fields.push((name, value.text));
+            }
+        }
+        let all = || record.fields.iter().chain(&inner);
+        let has_room = || {
+            all().count() <= FIELDS_MAX
+                && all().map(|(name, value)| name.len() + value.len()).sum::<usize>() <= BYTES_MAX
+        };
+        if !inner.is_empty() && has_room() {
+            inner.retain(|field| !record.fields.contains(field));
+            // They come first, so that they take no name from the sender's own fields.
+            record.fields.splice(..0, inner);
+        }
+        record
+    }
+
+    /// The record of a document with this layout. `source` is its JSON text, if it was read from one.
+    pub(crate) fn of_layout(mut document: Document, layout: Layout, source: Option<&Bytes>) -> Self {
+        let Layout { text_at, time_at, time } = layout;
+        let (mut record, members) = (Self { time, ..Self::default() }, &document.0);
+        let others = || members.iter().enumerate().filter(|(at, _)| Some(*at) != text_at).map(|(_, member)| member);
+        let fits = members.len() <= FIELDS_MAX
+            && others().all(|(name, _)| (1..=LABEL_NAME_BYTES_MAX).contains(&name.len()))
+            && others().map(|(name, value)| name.len() + value.text.len()).sum::<usize>() <= BYTES_MAX;
+        if text_at.is_none() || !fits {
+            let trimmed = |source: &Bytes| encoding::text(&source.slice_ref(source.trim_ascii()));
+            record.text = source.map_or_else(|| document.to_json(), trimmed);
+            let is_complete = source.is_some() || members.len() <= DOCUMENT_MEMBERS_MAX;
+            if is_complete && (text_at.is_none() || record.text.len() <= LINE_BYTES_MAX) {
+                flatten_into(document, &mut record.in_text);
+                return record;
+            }
+        }
+        let mut taken = [text_at, time_at];
+        taken.sort_unstable();
+        for at in taken.into_iter().rev().flatten() {
+            let (_, value) = document.0.remove(at);
+            if Some(at) == text_at {
+                record.text = value.text;
+            }
+        }
+        flatten_into(document, &mut record.fields);
+        record
+    }
+}

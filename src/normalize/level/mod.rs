@@ -1,0 +1,98 @@
+//! The level of a record: from a field that states it, else from a label, else from the marker in its line.
+
+mod fields;
+mod line;
+
+pub(crate) use self::fields::of_fields;
+pub(super) use self::fields::stated;
+pub(crate) use self::line::{of_line, without_colors_at_start};
+use crate::record::{Record, Text};
+
+/// The name of the field that carries the level.
+pub(crate) const DETECTED_LEVEL: Text = Text::from_static("detected_level");
+
+/// The severities of syslog, by number.
+pub(crate) const SEVERITIES: [&str; 8] =
+    ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
+
+/// How severe a record says it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Level {
+    Unknown,
+    Trace,
+    Debug,
+    Info,
+    Warn,
+    Error,
+    Critical,
+    Fatal,
+}
+
+impl Level {
+    /// The value of `detected_level`.
+    pub(crate) const fn text(self) -> Text {
+        Text::from_static(match self {
+            Self::Trace => "trace",
+            Self::Debug => "debug",
+            Self::Info => "info",
+            Self::Warn => "warn",
+            Self::Error => "error",
+            Self::Critical => "critical",
+            Self::Fatal => "fatal",
+            Self::Unknown => "unknown",
+        })
+    }
+
+    /// The level that a name or an abbreviation means, in any case.
+    pub(crate) fn of_word(word: &[u8]) -> Option<Self> {
+        let mut lower = [0; 16];
+        let lower = lower.get_mut(..word.len())?;
+        lower.copy_from_slice(word);
+        lower.make_ascii_lowercase();
+        Some(match &*lower {
+            b"trace" | b"trc" | b"trce" | b"verbose" | b"vrb" | b"finer" | b"finest" => Self::Trace,
+            b"debug" | b"dbg" | b"dbug" | b"fine" => Self::Debug,
+            b"info" | b"inf" | b"information" | b"informational" | b"notice" | b"note" => Self::Info,
+            b"warn" | b"warning" | b"wrn" => Self::Warn,
+            b"error" | b"err" | b"eror" | b"erro" | b"severe" | b"fail" => Self::Error,
+            b"critical" | b"crit" | b"alert" | b"dpanic" => Self::Critical,
+            b"fatal" | b"ftl" | b"emerg" | b"emergency" | b"panic" => Self::Fatal,
+            _ => return None,
+        })
+    }
+
+    /// The numbers of syslog, of pino and bunyan, and of Monolog. Their ranges do not overlap.
+    fn of_number(number: u16) -> Option<Self> {
+        Some(match number {
+            7 | 20 | 100 => Self::Debug,
+            10 => Self::Trace,
+            5 | 6 | 30 | 200 | 250 => Self::Info,
+            4 | 40 | 300 => Self::Warn,
+            3 | 50 | 400 => Self::Error,
+            1 | 2 | 500 | 550 => Self::Critical,
+            0 | 60 | 600 => Self::Fatal,
+            _ => return None,
+        })
+    }
+
+    /// The level of a line that came with a syslog severity. `logger` and systemd give every line `notice` or `info` unless they are
+    /// told otherwise, so a marker in the line overrides those two.
+    pub(crate) fn of_priority(severity: u8, line: &[u8]) -> Self {
+        let level = Self::of_number(severity.into()).unwrap_or(Self::Unknown);
+        if level == Self::Info { line::leading_marker(line).unwrap_or(level) } else { level }
+    }
+}
+
+/// Adds `detected_level`. If the client has set it, a known level only gets its usual spelling.
+pub(super) fn add(record: &mut Record, of_stream: Option<Level>) {
+    if let Some((_, given)) = record.metadata.iter_mut().rfind(|(name, _)| *name == DETECTED_LEVEL) {
+        if let Some(level) = of_fields([(&b"level"[..], given.as_bytes())].into_iter()) {
+            *given = level.text();
+        }
+        return;
+    }
+    let line = record.line.as_bytes();
+    let level = stated(record.metadata.iter(), line).or(of_stream).unwrap_or_else(|| of_line(line));
+    record.metadata.reserve_exact(1);
+    record.metadata.push((DETECTED_LEVEL, level.text()));
+}

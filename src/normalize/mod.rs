@@ -1,0 +1,195 @@
+//! The normalization stage, which every protocol and the file reader share.
+//!
+//! A decoder only extracts values into a [`RawRecord`]. This module decides what they mean:
+//!
+//! | file | decides |
+//! |---|---|
+//! | `document.rs` | which member of a JSON document is the text and which the time, and how nested members are named |
+//! | `time.rs` | whether a timestamp is plausible |
+//! | `labels.rs`, `kubernetes.rs` | the service, the host, the pod, and which other fields become labels |
+//! | `level/` | the level |
+//! | `names.rs` | the names of fields that would hide each other |
+//! | `repair.rs` | what happens to a record that breaks a limit |
+//!
+//! [`Normalizer::normalize`] runs where a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
+//! every record, including those of Loki's push, whose sender has chosen the time and the labels itself.
+
+mod document;
+mod kubernetes;
+mod labels;
+mod level;
+mod names;
+mod repair;
+#[cfg(test)]
+mod tests;
+mod time;
+
+pub(crate) use self::document::{Layout, Role, flatten_into, role};
+pub(crate) use self::kubernetes::stable_tag;
+pub use self::labels::SERVICE_LABELS;
+pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
+pub(crate) use self::level::{
+    DETECTED_LEVEL, Level, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, without_colors_at_start,
+};
+pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
+pub(crate) use self::time::{in_likely_unit, time_of_value};
+use crate::label::label_name;
+use crate::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use crate::record::{Record, Text};
+use crate::time::{DateOrder, Moment, Time};
+
+/// Names with their values.
+pub type Pairs = Vec<(Text, Text)>;
+
+/// One record as a decoder or the file reader extracted it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RawRecord {
+    /// If it is invalid, the original is among the fields or in the text.
+    pub time: Time,
+    /// It may be longer than a line may be.
+    pub text: Text,
+    /// The labels that the protocol defines.
+    pub labels: Pairs,
+    /// If two have the same name, the later one keeps it.
+    pub fields: Pairs,
+    /// The members of a document that is stored whole as the text. They are only searched for labels and the level.
+    pub in_text: Pairs,
+    /// The service, unless the record names one. After normalization: the value of `service_name`, unless a label is to name it.
+    pub service: Option<Text>,
+    /// The level, if the protocol states it outside the fields.
+    pub(crate) level: Option<Level>,
+    /// How the decoder has changed the record already.
+    pub(crate) repair: Option<Repair>,
+}
+
+fn fits_a_label(value: &Text) -> bool {
+    (1..=LABEL_VALUE_BYTES_MAX).contains(&value.len())
+}
+
+/// Whether a query finds `name` by `wanted`: there, every punctuation mark is an underscore.
+fn is_named(name: &Text, wanted: &str) -> bool {
+    let same = |(one, other): (&u8, u8)| *one == other || other == b'_' && !one.is_ascii_alphanumeric();
+    name.len() == wanted.len() && name.as_bytes().iter().zip(wanted.bytes()).all(same)
+}
+
+impl RawRecord {
+    /// A message that does not have the form of its protocol, kept as text.
+    pub(crate) fn unreadable(text: Text, why: impl ToString) -> Self {
+        let mut record = Self { text, repair: Some(Repair::Unreadable), ..Self::default() };
+        record.field(repair::UNREADABLE, Some(why.to_string().into()));
+        record
+    }
+
+    /// Keeps a timestamp that cannot be used as a field.
+    pub(crate) fn invalid_time(&mut self, written: Text) {
+        self.time = Time::Invalid;
+        self.fields.push((ORIGINAL_TIMESTAMP, written));
+    }
+
+    /// Adds a field, unless it is absent or empty.
+    #[inline]
+    pub(crate) fn field(&mut self, name: &'static str, value: Option<Text>) {
+        if let Some(value) = value
+            && !value.is_empty()
+        {
+            self.fields.push((Text::from_static(name), value));
+        }
+    }
+
+    /// Adds a label. A value that is too long for one becomes a field.
+    #[inline]
+    pub(crate) fn label(&mut self, name: &'static str, value: Option<Text>) {
+        match value {
+            Some(value) if fits_a_label(&value) => self.labels.push((Text::from_static(name), value)),
+            other => self.field(name, other),
+        }
+    }
+
+    /// Finds a field whose value can be a label.
+    pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
+        let mut members = self.members();
+        members.find(|(name, value)| is_named(name, wanted) && fits_a_label(value)).map(|(_, value)| value)
+    }
+
+    /// Removes and returns a field whose value can be a label.
+    pub(crate) fn take(&mut self, wanted: &str) -> Option<Text> {
+        [&mut self.fields, &mut self.in_text].into_iter().find_map(|fields| {
+            let at = fields.iter().position(|(name, value)| is_named(name, wanted) && fits_a_label(value))?;
+            Some(fields.remove(at).1)
+        })
+    }
+
+    fn members(&self) -> impl Iterator<Item = &(Text, Text)> + Clone {
+        self.fields.iter().chain(&self.in_text)
+    }
+
+    fn has_label(&self, wanted: &str) -> bool {
+        self.labels.iter().any(|(name, _)| name.as_bytes() == wanted.as_bytes())
+    }
+
+    /// The bytes of its text, labels and fields.
+    pub(crate) fn bytes(&self) -> usize {
+        let pairs = self.labels.iter().chain(self.members());
+        self.text.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>()
+    }
+
+    /// The field `detected_level`, if normalization had to decide the level. Otherwise [`finish`] finds it in the stored record.
+    pub fn level_field(&self) -> Option<(Text, Text)> {
+        let level = self.level.filter(|_| self.fields.iter().all(|(name, _)| *name != DETECTED_LEVEL))?;
+        Some((DETECTED_LEVEL, level.text()))
+    }
+}
+
+/// What is known about the source of some records.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    /// The fields that become labels.
+    pub labels: Vec<String>,
+    /// The host of records that name none.
+    pub host: Option<Text>,
+    /// The file that the records come from, which may name a pod.
+    pub path: Option<Text>,
+    /// Whether `millpond send` reads it. The field `level` then becomes a label, and the order of a date is never guessed.
+    pub is_file: bool,
+    /// Whether timestamps are replaced by the time of arrival.
+    pub arrival_time: bool,
+    /// Whether the sender chooses timestamps and labels itself, as on `/api/v1/records`. Its choices are then kept.
+    pub is_explicit: bool,
+}
+
+/// Normalizes the records of one source.
+#[derive(Clone, Debug)]
+pub struct Normalizer {
+    /// The current time and the source's zone.
+    pub moment: Moment,
+    /// The order of day and month in the source's dates, if it is known.
+    pub date_order: Option<DateOrder>,
+    source: Source,
+    /// The label names of `source.labels`.
+    promoted: Vec<Text>,
+}
+
+impl Normalizer {
+    /// Creates one for a source.
+    pub fn new(moment: Moment, source: Source) -> Self {
+        let promoted = source.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect();
+        Self { moment, date_order: None, source, promoted }
+    }
+
+    /// Decides the time, the labels and the service of a record. Afterwards its time is absent, invalid or [`Time::At`].
+    pub fn normalize(&self, record: &mut RawRecord) {
+        self.decide_time(record);
+        // `finish` sees only the stored fields, and cannot tell which labels were fields.
+        if record.level.is_none() && (!record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file) {
+            record.level = level::stated(record.members(), record.text.as_bytes());
+        }
+        self.decide_labels(record);
+    }
+}
+
+/// Completes a record that is about to be stored: adds `detected_level`, and makes the names of its fields distinct. `of_stream` is the
+/// level that its labels state. Returns whether a field was renamed or removed.
+pub(crate) fn finish(record: &mut Record, of_stream: Option<Level>) -> bool {
+    level::add(record, of_stream);
+    names::make_distinct(&mut record.metadata)
+}

@@ -1,0 +1,127 @@
+//! Joins the lines that Docker splits into parts of 16 KiB. Its `fluentd` and `journald` log drivers mark each part with fields.
+//!
+//! A decoder can join only the parts within one body, so a listener uses [`OpenLines`] to end its batches between lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+
+use super::gather::Gather;
+use super::{Framing, ProtocolError, forward, journal};
+use crate::limits::LINE_BYTES_MAX;
+use crate::normalize::RawRecord;
+use crate::record::Text;
+
+/// The names of the fields that mark a part.
+#[derive(Debug)]
+pub(super) struct Marks {
+    id: &'static str,
+    is_last: &'static str,
+    others: [&'static str; 2],
+}
+
+pub(super) const FLUENT: Marks =
+    Marks { id: "partial_id", is_last: "partial_last", others: ["partial_message", "partial_ordinal"] };
+pub(super) const JOURNAL: Marks = Marks {
+    id: "CONTAINER_PARTIAL_ID",
+    is_last: "CONTAINER_PARTIAL_LAST",
+    others: ["CONTAINER_PARTIAL_MESSAGE", "CONTAINER_PARTIAL_ORDINAL"],
+};
+
+impl Marks {
+    /// The id of the line that a record is a part of, and whether it is the last part.
+    fn part(&self, record: &RawRecord) -> Option<(Text, bool)> {
+        let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
+        Some((get(self.id)?.1.clone(), get(self.is_last)?.1.as_bytes() == b"true"))
+    }
+
+    fn remove(&self, record: &mut RawRecord) {
+        let is_mark = |name: &str| name == self.id || name == self.is_last || self.others.contains(&name);
+        record.fields.retain(|(name, _)| !is_mark(name.as_str()));
+    }
+}
+
+/// Passes the records of one body on, with split lines joined.
+#[derive(Debug)]
+pub(super) struct Joiner {
+    marks: &'static Marks,
+    /// The first part of each line that has not ended, and the text so far.
+    open: BTreeMap<Text, (RawRecord, String)>,
+}
+
+impl Joiner {
+    pub(super) fn new(marks: &'static Marks) -> Self {
+        Self { marks, open: BTreeMap::new() }
+    }
+
+    pub(super) fn take(&mut self, record: RawRecord, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        let Some((id, is_last)) = self.marks.part(&record) else { return gather.take(Ok(record)).map(drop) };
+        // A line that is too long for one record becomes several, which keep their marks.
+        if self.open.get(&id).is_some_and(|(_, text)| text.len() + record.text.len() > LINE_BYTES_MAX) {
+            self.end(&id, false, gather)?;
+        }
+        let part = record.text.clone();
+        self.open.entry(id.clone()).or_insert((record, String::new())).1.push_str(part.as_str());
+        if is_last { self.end(&id, true, gather) } else { Ok(()) }
+    }
+
+    fn end(&mut self, id: &Text, has_last: bool, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        let Some((mut record, text)) = self.open.remove(id) else { return Ok(()) };
+        if has_last && record.get(self.marks.others[1]).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
+            self.marks.remove(&mut record);
+        }
+        gather.take(Ok(RawRecord { text: text.into(), ..record })).map(drop)
+    }
+
+    /// Stores the lines whose last part is not in this body.
+    pub(super) fn finish(mut self, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        while let Some(id) = self.open.keys().next().cloned() {
+            self.end(&id, false, gather)?;
+        }
+        Ok(())
+    }
+}
+
+/// The split lines of a connection whose last part has not arrived.
+#[derive(Debug, Default)]
+pub struct OpenLines {
+    ids: BTreeSet<Text>,
+    /// Other messages since the last part.
+    others: usize,
+}
+
+impl OpenLines {
+    /// Looks at the next whole message.
+    pub fn observe(&mut self, framing: Framing, message: &[u8]) {
+        /// Every part but the last is longer than this.
+        const PART_BYTES_MIN: usize = 16 << 10;
+        /// A container that ends within a line never sends its last part.
+        const OTHERS_MAX: usize = 100;
+        static IDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [FLUENT.id, JOURNAL.id].map(Finder::new));
+        if self.ids.is_empty() && message.len() < PART_BYTES_MIN {
+            return;
+        }
+        let part = match framing {
+            Framing::Forward if IDS[0].find(message).is_some() => {
+                forward::single_record(message).and_then(|record| FLUENT.part(&record))
+            }
+            Framing::Journal if IDS[1].find(message).is_some() => {
+                journal::single_record(message).and_then(|record| JOURNAL.part(&record))
+            }
+            Framing::Forward | Framing::Journal | Framing::Syslog | Framing::Gelf | Framing::JsonLines => None,
+        };
+        self.others = if part.is_some() { 0 } else { self.others + 1 };
+        match part {
+            Some((id, true)) => drop(self.ids.remove(&id)),
+            Some((id, false)) => drop(self.ids.insert(id.as_str().into())),
+            None if self.others > OTHERS_MAX => self.ids.clear(),
+            None => {}
+        }
+    }
+
+    /// Whether every line has ended.
+    pub fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
+}

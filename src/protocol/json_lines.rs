@@ -1,0 +1,26 @@
+//! JSON objects over TCP, one on each line, as logstash-logback-encoder and Vector's socket sink send them.
+//!
+//! The port sends no response, so a line that is not a JSON object is stored as text.
+
+use bytes::Bytes;
+
+use super::gather::Gather;
+use super::{ProtocolError, document};
+use crate::encoding;
+use crate::normalize::RawRecord;
+
+pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+    let mut start = 0;
+    for end in memchr::memchr2_iter(b'\n', 0, body).chain([body.len()]) {
+        let line = body.slice(std::mem::replace(&mut start, end + 1)..end);
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        let record = match document::read(&line) {
+            Ok(document) => RawRecord::of_document(document, None, gather.moment()),
+            Err(why) => RawRecord::unreadable(encoding::text(&line), why),
+        };
+        gather.take(Ok(record)).map(drop)?;
+    }
+    Ok(())
+}

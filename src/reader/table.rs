@@ -1,0 +1,177 @@
+//! Tables: CSV and TSV files with a header, and W3C logs with a `#Fields` line. The row stays the line, and its columns become fields.
+//!
+//! The header is the only line that does not become a record, so it counts only once the row after it confirms it. Lines before it, such
+//! as a title, are ordinary text.
+
+use std::collections::VecDeque;
+
+use super::Entry;
+use super::cells::{Cells, split};
+use super::columns::Columns;
+use crate::limits::LINE_BYTES_MAX;
+use crate::record::Text;
+use crate::time::Moment;
+
+/// How far into a file its header may be.
+const HEADER_WITHIN_LINES: usize = 16;
+/// The most lines in one row. Beyond that, its quote is taken for a stray one.
+const ROW_LINES_MAX: usize = 1_000;
+
+/// A line and its number.
+type Line = (usize, Text);
+
+#[derive(Debug)]
+pub(super) enum Output {
+    Row(Entry),
+    /// A line that is no row.
+    Other(usize, Text),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Table {
+    /// Whether the file is known to be a table, by its name or by a flag.
+    is_expected: bool,
+    /// How many more lines may be the header.
+    lines_left: usize,
+    columns: Option<Columns>,
+    /// The header, while it may still turn out to be a line of text.
+    header: Option<Line>,
+    is_confirmed: bool,
+    /// Whether a W3C log has said that its times are not in UTC.
+    is_local: bool,
+    /// The lines of a row whose last quote is open.
+    open: Vec<Line>,
+}
+
+impl Table {
+    pub(super) fn new(is_expected: bool) -> Self {
+        let (columns, header, is_confirmed, is_local, open) = Default::default();
+        Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open }
+    }
+
+    /// Whether a line that starts like this must go through [`Table::push`].
+    pub(super) fn wants(&self, line: &[u8]) -> bool {
+        self.lines_left > 0 || self.columns.is_some() || line.starts_with(b"#")
+    }
+
+    /// The number of the first line that is held back.
+    pub(super) fn first_line(&self) -> Option<usize> {
+        self.header.as_ref().filter(|_| !self.is_confirmed).or(self.open.first()).map(|(number, _)| *number)
+    }
+
+    /// The same table for a reader that starts in the middle of the file.
+    pub(super) fn resumed(self) -> Self {
+        let columns = self.columns.filter(|columns| self.is_confirmed || columns.has_known_names());
+        Self { lines_left: 0, header: None, is_confirmed: true, open: Vec::new(), columns, ..self }
+    }
+
+    pub(super) fn push(&mut self, line: Line, moment: &Moment, out: &mut Vec<Output>) {
+        self.lines_left = self.lines_left.saturating_sub(1);
+        self.take_all(VecDeque::from([line]), moment, out);
+    }
+
+    /// Releases what is held back. Unless this is the end of the file, a likely header goes on waiting for its first row.
+    pub(super) fn flush(&mut self, is_end: bool, moment: &Moment, out: &mut Vec<Output>) {
+        while !self.open.is_empty() {
+            let mut again = VecDeque::new();
+            self.end_row(None, moment, &mut again, out);
+            self.take_all(again, moment, out);
+        }
+        let is_likely = self.is_expected || self.columns.as_ref().is_some_and(Columns::has_known_names);
+        if !self.is_confirmed && (is_end || !is_likely) {
+            self.drop_header(out);
+        }
+    }
+
+    fn take_all(&mut self, mut lines: VecDeque<Line>, moment: &Moment, out: &mut Vec<Output>) {
+        while let Some(line) = lines.pop_front() {
+            let Some(line) = self.take_directive(line, out) else { continue };
+            let Some(columns) = &self.columns else {
+                out.push(Output::Other(line.0, line.1));
+                continue;
+            };
+            let may_close = self.open.is_empty() || line.1.as_bytes().contains(&b'"');
+            self.open.push(line);
+            let cells = may_close
+                .then(|| split(&join(&self.open), columns.separator, columns.is_quoted))
+                .filter(|cells| !cells.is_open);
+            let is_too_long = || self.open.iter().map(|(_, text)| text.len() + 1).sum::<usize>() > LINE_BYTES_MAX;
+            if cells.is_some() || self.open.len() >= ROW_LINES_MAX || is_too_long() {
+                self.end_row(cells, moment, &mut lines, out);
+            }
+        }
+    }
+
+    /// Handles a line that defines columns or repeats their definition. Returns any other line.
+    fn take_directive(&mut self, (number, text): Line, out: &mut Vec<Output>) -> Option<Line> {
+        let line = text.as_str();
+        if !self.open.is_empty() {
+            return Some((number, text));
+        }
+        self.is_local |= line.starts_with("#Time Format: Local");
+        if let Some(columns) = Columns::of_w3c(line, self.is_local) {
+            self.drop_header(out);
+            (self.columns, self.is_confirmed, self.lines_left) = (Some(columns), true, 0);
+        }
+        if line.starts_with('#') && self.columns.as_ref().is_some_and(|columns| !columns.is_quoted) {
+            out.push(Output::Other(number, text));
+            return None;
+        }
+        // Files that were concatenated repeat their header.
+        let is_repeated = self.is_confirmed && self.header.as_ref().is_some_and(|(_, header)| *header == text);
+        if is_repeated || number == 1 && line.len() == 5 && line.starts_with("sep=") {
+            return None;
+        }
+        // Rows of `name,value` above the real header look like a table too.
+        let may_replace = self.lines_left > 0 && !self.columns.as_ref().is_some_and(Columns::has_known_names);
+        let columns = may_replace.then(|| Columns::of_header(&text, self.is_expected)).flatten();
+        let Some(columns) = columns.filter(|columns| self.columns.is_none() || columns.has_known_names()) else {
+            return Some((number, text));
+        };
+        self.drop_header(out);
+        (self.columns, self.header) = (Some(columns), Some((number, text)));
+        None
+    }
+
+    /// The header was a line of text after all.
+    fn drop_header(&mut self, out: &mut Vec<Output>) {
+        out.extend(self.header.take().map(|(number, text)| Output::Other(number, text)));
+        (self.columns, self.is_confirmed) = (None, false);
+    }
+
+    /// Ends the open row. `cells` is `None` if its quote never closed. Lines that must be read again go to the front of `again`.
+    fn end_row(&mut self, cells: Option<Cells>, moment: &Moment, again: &mut VecDeque<Line>, out: &mut Vec<Output>) {
+        let mut lines = std::mem::take(&mut self.open);
+        let Some(columns) = &mut self.columns else { return };
+        let cells = cells.filter(|cells| lines.len() == 1 || columns.is_complete(&cells.values)).unwrap_or_else(|| {
+            // A stray quote must not swallow the rows after it.
+            lines.drain(1..).rev().for_each(|line| again.push_front(line));
+            split(&lines[0].1, columns.separator, false)
+        });
+        if !self.is_confirmed && !columns.is_confirmed_by(&cells.values, self.is_expected, moment) {
+            self.drop_header(out);
+            return lines.into_iter().rev().for_each(|line| again.push_front(line));
+        }
+        self.is_confirmed = true;
+        let (line, text) = (lines[0].0, join(&lines));
+        out.push(match columns.record(&text, cells.values, moment) {
+            Some(record) => Output::Row(Entry { line, record }),
+            None => Output::Other(line, text),
+        });
+    }
+}
+
+/// The text of a row, with the blank lines that the splitter skipped.
+fn join(lines: &[Line]) -> Text {
+    let [(first, text), rest @ ..] = lines else { return Text::default() };
+    if rest.is_empty() {
+        return text.clone();
+    }
+    let (mut joined, mut last) = (text.as_str().to_owned(), *first);
+    for (number, text) in rest {
+        joined.extend(std::iter::repeat_n('\n', number.saturating_sub(last).clamp(1, ROW_LINES_MAX)));
+        joined.push_str(text.as_str());
+        last = *number;
+    }
+    joined.into()
+}

@@ -1,0 +1,116 @@
+//! Exports that wrap their records in one object, as CloudTrail and CloudWatch do:
+//!
+//! ```text
+//! {"logGroup": "shop", "logEvents": [{"timestamp": 1797883200000, "message": "text"}, ..], "nextToken": ".."}
+//! ```
+//!
+//! The members before the list become fields of every record. A wrapper can be far larger than memory, so only its start is read here.
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use crate::json::Document;
+use crate::normalize::{Pairs, Role, flatten_into, role};
+
+const LISTS: [&str; 5] = ["Records", "records", "Events", "events", "logEvents"];
+/// What an API response has beside its records, for the next request.
+const PAGING: [&str; 5] = ["nextToken", "NextToken", "nextForwardToken", "nextBackwardToken", "searchedLogStreams"];
+
+/// The start of a wrapper.
+#[derive(Debug)]
+pub(super) struct Opening {
+    /// Its bytes, including the `[`.
+    pub(super) length: usize,
+    pub(super) shared: Pairs,
+}
+
+/// Why a text has no opening.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoOpening {
+    /// More of the text may show one.
+    Yet,
+    Never,
+}
+
+struct Cursor<'t>(&'t [u8]);
+
+impl Cursor<'_> {
+    fn peek(&mut self) -> Result<u8, NoOpening> {
+        self.0 = self.0.trim_ascii_start();
+        self.0.first().copied().ok_or(NoOpening::Yet)
+    }
+
+    fn expect(&mut self, sign: u8) -> Result<(), NoOpening> {
+        if self.peek()? != sign {
+            return Err(NoOpening::Never);
+        }
+        self.0 = &self.0[1..];
+        Ok(())
+    }
+
+    fn value<T: for<'de> Deserialize<'de>>(&mut self) -> Result<T, NoOpening> {
+        let mut values = serde_json::Deserializer::from_slice(self.0).into_iter();
+        let value = values.next().ok_or(NoOpening::Yet)?.map_err(|error| {
+            // A number that is cut after its sign or its point is reported as invalid, not as incomplete.
+            let line = self.0.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
+            let is_at_end = error.column() >= line.len() && self.0.as_ptr_range().end == line.as_ptr_range().end;
+            if error.is_eof() || is_at_end { NoOpening::Yet } else { NoOpening::Never }
+        })?;
+        self.0 = &self.0[values.byte_offset()..];
+        Ok(value)
+    }
+
+    /// Checks that a list of records starts here: its first item has a time, or it is empty and no other data follows.
+    fn expect_records(mut self) -> Result<(), NoOpening> {
+        if self.peek()? == b']' {
+            self.expect(b']')?;
+            let is_alone = self.peek()? == b'}' || {
+                self.expect(b',')?;
+                PAGING.contains(&self.value::<String>()?.as_str())
+            };
+            return is_alone.then_some(()).ok_or(NoOpening::Never);
+        }
+        self.expect(b'{')?;
+        while !matches!(role(self.value::<String>()?.as_bytes()), Role::Time(_)) {
+            self.expect(b':')?;
+            self.value::<IgnoredAny>()?;
+            self.expect(b',')?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads the start of a wrapper. An object with a text or a time of its own is a record instead.
+pub(super) fn opening(text: &[u8]) -> Result<Opening, NoOpening> {
+    let (mut cursor, mut members_end) = (Cursor(text), None);
+    cursor.expect(b'{')?;
+    loop {
+        let name: String = cursor.value()?;
+        if role(name.as_bytes()) != Role::Other {
+            return Err(NoOpening::Never);
+        }
+        cursor.expect(b':')?;
+        if LISTS.contains(&name.as_str()) && cursor.peek()? == b'[' {
+            cursor.expect(b'[')?;
+            Cursor(cursor.0).expect_records()?;
+            let mut shared = Pairs::new();
+            let members = members_end.and_then(|end| Document::read(&[&text[..end], b"}"].concat().into()));
+            flatten_into(without_paging(members.unwrap_or_default()), &mut shared);
+            return Ok(Opening { length: text.len() - cursor.0.len(), shared });
+        }
+        cursor.value::<IgnoredAny>()?;
+        members_end = Some(text.len() - cursor.0.len());
+        cursor.expect(b',')?;
+    }
+}
+
+fn without_paging(mut members: Document) -> Document {
+    members.0.retain(|(name, _)| !PAGING.contains(&name.as_str()));
+    members
+}
+
+/// Whether the members after the list, given as an object, hold anything that should become a record.
+pub(super) fn has_data(rest: &Bytes) -> bool {
+    Document::read(rest).is_none_or(|members| !without_paging(members).0.is_empty())
+}

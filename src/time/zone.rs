@@ -1,0 +1,104 @@
+//! Time zones: the one that is configured for a source, and the abbreviations that logs write.
+
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::fmt::temporal::DateTimeParser;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
+
+const HOUR: i64 = 3_600;
+
+/// Abbreviations, with the offsets in seconds that each can mean. The most common meaning comes first.
+const ABBREVIATIONS: [(&[u8], &[i64]); 35] = [
+    (b"Z", &[0]),
+    (b"z", &[0]),
+    (b"UTC", &[0]),
+    (b"GMT", &[0]),
+    (b"AST", &[-4 * HOUR, 3 * HOUR]),
+    (b"ADT", &[-3 * HOUR]),
+    (b"EST", &[-5 * HOUR]),
+    (b"EDT", &[-4 * HOUR]),
+    (b"CST", &[-6 * HOUR, 8 * HOUR, -5 * HOUR]),
+    (b"CDT", &[-5 * HOUR, -4 * HOUR]),
+    (b"MST", &[-7 * HOUR]),
+    (b"MDT", &[-6 * HOUR]),
+    (b"PST", &[-8 * HOUR, 8 * HOUR]),
+    (b"PDT", &[-7 * HOUR]),
+    (b"HST", &[-10 * HOUR]),
+    (b"BRT", &[-3 * HOUR]),
+    (b"WET", &[0]),
+    (b"WEST", &[HOUR]),
+    (b"BST", &[HOUR, 6 * HOUR]),
+    (b"CET", &[HOUR]),
+    (b"CEST", &[2 * HOUR]),
+    (b"EET", &[2 * HOUR]),
+    (b"EEST", &[3 * HOUR]),
+    (b"SAST", &[2 * HOUR]),
+    (b"MSK", &[3 * HOUR]),
+    (b"IST", &[5 * HOUR + 1_800, HOUR, 2 * HOUR]),
+    (b"WIB", &[7 * HOUR]),
+    (b"HKT", &[8 * HOUR]),
+    (b"SGT", &[8 * HOUR]),
+    (b"JST", &[9 * HOUR]),
+    (b"KST", &[9 * HOUR]),
+    (b"AEST", &[10 * HOUR]),
+    (b"AEDT", &[11 * HOUR]),
+    (b"NZST", &[12 * HOUR]),
+    (b"NZDT", &[13 * HOUR]),
+];
+
+/// The offsets that an abbreviation can mean.
+pub(super) fn meanings(abbreviation: &[u8]) -> Option<&'static [i64]> {
+    ABBREVIATIONS.iter().find(|(known, _)| *known == abbreviation).map(|(_, offsets)| *offsets)
+}
+
+/// The zone of timestamps that name none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Zone(Option<TimeZone>);
+
+impl From<TimeZone> for Zone {
+    fn from(rules: TimeZone) -> Self {
+        Self((rules != TimeZone::UTC).then_some(rules))
+    }
+}
+
+impl FromStr for Zone {
+    type Err = String;
+
+    /// Reads an IANA name or an offset. The rules are those in the binary, so all nodes read a timestamp alike.
+    fn from_str(name: &str) -> Result<Self, String> {
+        let rules = DateTimeParser::new().parse_time_zone_with(&TimeZoneDatabase::bundled(), name);
+        rules.map(Self::from).map_err(|_| {
+            "unknown time zone: use a name such as Europe/Berlin or UTC, or an offset such as +08:00".to_owned()
+        })
+    }
+}
+
+impl Zone {
+    /// Coordinated Universal Time.
+    pub const UTC: Self = Self(None);
+
+    /// The offsets before and after a change of the clocks at this local time. They are equal at all other times.
+    fn offsets(&self, wall: i64) -> [i64; 2] {
+        let (Some(rules), Ok(wall)) = (&self.0, Timestamp::from_second(wall)) else { return [0; 2] };
+        let offsets = match rules.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {
+            AmbiguousOffset::Unambiguous { offset } => [offset; 2],
+            AmbiguousOffset::Gap { before, after } | AmbiguousOffset::Fold { before, after } => [before, after],
+        };
+        offsets.map(|offset| offset.seconds().into())
+    }
+
+    /// Seconds east of UTC at a local time, which is given in seconds since 1970.
+    pub(super) fn offset(&self, wall: i64) -> i64 {
+        self.offsets(wall)[0]
+    }
+
+    /// Picks the meaning of an abbreviation that this zone has at a local time, or else the most common one.
+    pub(super) fn choose(&self, meanings: &[i64], wall: i64) -> i64 {
+        if let [only] = meanings {
+            return *only;
+        }
+        let own = self.offsets(wall);
+        meanings.iter().copied().find(|offset| own.contains(offset)).unwrap_or(meanings[0])
+    }
+}
