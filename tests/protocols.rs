@@ -11,6 +11,8 @@
 mod harness;
 #[path = "protocols/losses.rs"]
 mod losses;
+#[path = "protocols/normalization.rs"]
+mod normalization;
 #[path = "protocols/rejections.rs"]
 mod rejections;
 
@@ -21,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use harness::{SOON, World, wait_until};
-use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, Syslog, SyslogUdp};
+use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
 use millpond_actors::client::dialect::{Dialect, Sample};
 use millpond_actors::client::observe::Source;
 use millpond_actors::client::ports::{Ports, exchange};
@@ -29,7 +31,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
-const STREAMS: [ListenerProtocol; 3] = [Syslog, Forward, Gelf];
+const STREAMS: [ListenerProtocol; 4] = [Syslog, Forward, Gelf, JsonLines];
 const HEADERS: [&str; 6] =
     ["content-type", "retry-after", "grpc-status", "grpc-message", "grpc-status-details-bin", "x-elastic-product"];
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use harness::{MILLPOND, World, now, wait_until};
 
-/// What is wrong with the records that a file gave, each as `expected.json` has it: text, time, level, and a part of a field.
+/// What is wrong with the records that a file gave, each as `expected.json` has it: text, time, level, fields, and a part of one.
 fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
     let mut records: Vec<(i64, &str, &Value)> = Vec::new();
     for stream in found["data"]["result"].as_array().unwrap() {
@@ -39,20 +39,31 @@ fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
         let level = want["level"].as_str().is_none_or(|level| labels["detected_level"] == level);
         let holds =
             |part: &str| labels.as_object().unwrap().values().any(|value| value.as_str().unwrap().contains(part));
-        let field = want["field"].as_str().is_none_or(holds);
+        let mut fields = want["fields"].as_object().into_iter().flatten();
+        let field = want["field"].as_str().is_none_or(holds) && fields.all(|(name, value)| labels[name] == *value);
         (!is_time || !level || !field).then(|| format!("{text:?} at {at} with {labels}, not {want}"))
     })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ordinary_files_are_read_rightly_or_refused_by_name() {
+    check_golden_files("files").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn common_log_formats_get_their_time_level_and_fields() {
+    check_golden_files("formats").await;
+}
+
+async fn check_golden_files(directory: &str) {
     let world = World::start(1, "").await;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/files");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(directory);
     let expected: Value = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
     let (mut wrong, began) = (String::new(), now());
     for (name, wanted) in expected.as_object().unwrap() {
         let (path, label) = (folder.join(name), format!("sent={name}"));
-        let arguments = ["send", path.to_str().unwrap(), "--label", &label, "--node", &world.url(1)];
+        let (url, flags) = (world.url(1), wanted["args"].as_array().into_iter().flatten().filter_map(Value::as_str));
+        let arguments = ["send", path.to_str().unwrap(), "--label", &label, "--node", &url].into_iter().chain(flags);
         // Times without a zone are those of the machine.
         let sent = tokio::process::Command::new(MILLPOND).args(arguments).env("TZ", "UTC").output().await.unwrap();
         let said = String::from_utf8_lossy(&sent.stderr);

@@ -74,6 +74,9 @@ impl Line {
         // Every line has these two labels anyway.
         let mut names: BTreeSet<&[u8]> = [&b"service_name"[..], b"host"].into();
         names.extend(given.iter().map(|(name, _)| name.as_bytes()));
+        if names.len() < LABELS_MAX && labels.iter().any(|(name, _)| name.as_bytes() == b"level") {
+            names.insert(b"level");
+        }
         let mut room = LABELS_MAX.saturating_sub(names.len());
         labels.retain(|label @ (name, value)| {
             let winner = given.iter().find(|(given, _)| given.as_bytes() == name.as_bytes());

@@ -99,9 +99,9 @@ fn is_generated(host: &str) -> bool {
 }
 
 impl RawRecord {
-    /// Adds a label unless the record has it or has no room for it. `service_name` always has room.
+    /// Adds a label unless the record has it.
     pub(super) fn add_label(&mut self, name: &'static str, value: &Text) -> bool {
-        let fits = self.labels.len() < LABELS_MAX && !self.has_label(name) && fits_a_label(value);
+        let fits = !self.has_label(name) && fits_a_label(value);
         if fits {
             self.labels.push((Text::from_static(name), value.clone()));
         }
@@ -140,7 +140,7 @@ impl RawRecord {
 
 impl Normalizer {
     pub(super) fn decide_labels(&self, record: &mut RawRecord) {
-        let clues = Clues::of(record);
+        let (clues, labels_max) = (Clues::of(record), record.labels.len().max(LABELS_MAX));
         let pod = clues.may_be_of_a_pod.then(|| Pod::of_fields(record)).flatten();
         let pod = pod.or_else(|| Pod::of_path(self.source.path.as_ref()?));
         let service = self.service(record, clues.service_rank, pod.as_ref());
@@ -155,6 +155,10 @@ impl Normalizer {
         }
         if let Some(pod) = pod {
             pod.add_to(record);
+        }
+        // A label that was added must not get the record refused. `millpond send` makes room later, when it knows its own labels.
+        if record.labels.len() > labels_max && !self.source.is_file {
+            record.fields.extend(record.labels.drain(labels_max..));
         }
         for (wanted, name) in self.source.labels.iter().zip(&self.promoted) {
             if record.labels.len() < LABELS_MAX
