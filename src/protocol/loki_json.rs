@@ -7,7 +7,8 @@
 //!
 //! The second form is that of the legacy path. Fields with other names are skipped, but a body without records because its fields are
 //! misnamed is refused. Nanoseconds are a string: as a number they lose digits in half the languages that would write them. Values of
-//! other kinds, where text should stand, become text; what is no Unicode becomes U+FFFD.
+//! other kinds, where text should stand, become text; what is no Unicode becomes U+FFFD. Go clients write `null` for an empty list, so
+//! `null` in place of a list, a stream or an entry is skipped.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -83,6 +84,33 @@ macro_rules! seed {
     };
 }
 
+/// What the inner seed reads, or `None` for `null`.
+struct Nullable<S>(S);
+
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
+    type Value = Option<S::Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_option(self)
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
+    type Value = Option<S::Value>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value or null")
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        self.0.deserialize(deserializer).map(Some)
+    }
+}
+
 /// The whole body.
 struct Push<'r, 'a>(&'r mut Reading<'a>);
 
@@ -100,7 +128,7 @@ impl<'de> Visitor<'de> for Push<'_, '_> {
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             if name.0 == "streams" {
                 has_streams = true;
-                fields.next_value_seed(Streams(self.0))?;
+                fields.next_value_seed(Nullable(Streams(self.0)))?;
             } else {
                 fields.next_value_seed(Skip { depth: 1 })?;
             }
@@ -125,7 +153,13 @@ impl<'de> Visitor<'de> for Streams<'_, '_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut streams: A) -> Result<(), A::Error> {
-        while streams.next_element_seed(Stream(&mut *self.0))?.is_some() {}
+        while let Some(stream) = streams.next_element_seed(Nullable(Stream(&mut *self.0)))? {
+            if stream.is_none() {
+                // It keeps its number, so that errors name the streams after it by their position in the body.
+                let numbered = self.0.judge.stream();
+                self.0.stop::<_, A::Error>(numbered)?;
+            }
+        }
         Ok(())
     }
 }
@@ -153,11 +187,15 @@ impl<'de> Visitor<'de> for Stream<'_, '_> {
                     let pairs = fields.next_value_seed(Fields { body: reading.body, depth: 3 })?;
                     labels = judge::labels(&pairs).map_err(|reason| (reason, None));
                 }
-                "labels" => labels = labels_of_text(&fields.next_value::<Name<'_>>()?.0),
+                "labels" => {
+                    if let Some(Name(text)) = fields.next_value()? {
+                        labels = labels_of_text(&text);
+                    }
+                }
                 name @ ("values" | "entries") => {
                     has_values = true;
                     let tuples = name == "values";
-                    fields.next_value_seed(List { reading, records: &mut records, tuples })?;
+                    fields.next_value_seed(Nullable(List { reading, records: &mut records, tuples }))?;
                 }
                 _ => fields.next_value_seed(Skip { depth: 3 })?,
             }
@@ -208,12 +246,13 @@ impl<'de> Visitor<'de> for List<'_, '_, '_> {
         let Self { reading, records, tuples } = self;
         loop {
             let found = if tuples {
-                entries.next_element_seed(Tuple(&mut *reading))?
+                entries.next_element_seed(Nullable(Tuple(&mut *reading)))?
             } else {
-                entries.next_element_seed(Entry(&mut *reading))?
+                entries.next_element_seed(Nullable(Entry(&mut *reading)))?
             };
-            let Some((stamp, line, metadata)) = found else { return Ok(()) };
+            let Some(entry) = found else { return Ok(()) };
             records.read += 1;
+            let Some((stamp, line, metadata)) = entry else { continue };
             let at = BodyPosition::Entry { stream: records.stream, entry: records.read };
             let judged = reading.judge.record(at, stamp, line, metadata);
             records.accepted.extend(reading.stop(judged)?);
@@ -350,8 +389,9 @@ impl<'de> Visitor<'de> for Entry<'_, '_> {
         while let Some(name) = fields.next_key::<Name<'_>>()? {
             match &*name.0 {
                 "ts" | "timestamp" => {
-                    let time = parse_rfc3339(&fields.next_value::<Name<'_>>()?.0);
-                    stamp = time.map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::At);
+                    if let Some(Name(text)) = fields.next_value()? {
+                        stamp = parse_rfc3339(&text).map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::At);
+                    }
                 }
                 "line" => line = fields.next_value_seed(self.0.text(5))?.map_or_else(Text::default, |line| line.text),
                 "structuredMetadata" => {
@@ -361,5 +401,40 @@ impl<'de> Visitor<'de> for Entry<'_, '_> {
             }
         }
         Ok((stamp, line, metadata))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded(body: &'static str) -> Intake {
+        decode(&body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, false).unwrap()
+    }
+
+    #[test]
+    fn null_in_place_of_a_list_a_stream_or_an_entry_is_skipped() {
+        for (body, accepted) in [
+            (r#"{"streams":null}"#, 0),
+            (r#"{"streams":[null,{"stream":null,"values":[["1","x",null]]},null]}"#, 1),
+            (r#"{"streams":[{"stream":{"a":"idle"},"values":null},{"stream":{"a":"b"},"values":[["1","x"]]}]}"#, 1),
+            (r#"{"streams":[{"stream":{"a":"b"},"values":[null,["1","x"],null,["2","y"],null]}]}"#, 2),
+            (r#"{"streams":[{"labels":"{a=\"b\"}","entries":null}]}"#, 0),
+            (
+                r#"{"streams":[{"labels":null,"entries":[null,{"ts":"1970-01-01T00:00:01Z","structuredMetadata":null}]}]}"#,
+                1,
+            ),
+        ] {
+            let intake = decoded(body);
+            assert_eq!((intake.accepted, intake.refusals.total()), (accepted, 0), "{body}");
+        }
+    }
+
+    #[test]
+    fn a_null_timestamp_refuses_its_record_at_its_position_in_the_body() {
+        let intake = decoded(r#"{"streams":[null,{"labels":"{a=\"b\"}","entries":[null,{"ts":null,"line":"x"}]}]}"#);
+        let refusal = &intake.refusals.named[0];
+        assert_eq!(refusal.at, BodyPosition::Entry { stream: 2, entry: 2 });
+        assert_eq!(refusal.reason, RefusalReason::MissingTimestamp);
     }
 }
