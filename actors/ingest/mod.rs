@@ -49,8 +49,9 @@ impl Submission {
 
     /// Whether it is prepared in less time than it takes to hand it to another thread.
     pub fn is_small(&self) -> bool {
-        let is_plain = matches!(self.content, Content::Sent { encoding: Encoding::Identity, .. });
-        is_plain && self.body.len() <= limits::SMALL_REQUEST_BYTES
+        // Snappy is fast, and cannot inflate as far as the other encodings.
+        let is_cheap = matches!(self.content, Content::Sent { encoding: Encoding::Identity | Encoding::Snappy, .. });
+        is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
 

@@ -13,7 +13,7 @@ use flate2::{Decompress, FlushDecompress, Status};
 use super::{BodyKind, ProtocolError};
 use crate::limits::{INFLATE_PIECE_BYTES, REQUEST_INFLATED_BYTES_MAX, REQUEST_ZSTD_WINDOW_LOG_MAX};
 
-/// What `Content-Encoding` says. Snappy says nothing new: a Loki push in protobuf is a snappy block anyway.
+/// What `Content-Encoding` says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// The bytes as they are.
@@ -24,6 +24,8 @@ pub enum Encoding {
     Deflate,
     /// One or more zstd frames.
     Zstd,
+    /// A snappy block or a framed snappy stream. Loki ignores this encoding, so its clients also send it with plain bodies.
+    Snappy,
 }
 
 impl Encoding {
@@ -32,10 +34,11 @@ impl Encoding {
         let name = header.unwrap_or("").trim();
         let is = |other: &str| name.eq_ignore_ascii_case(other);
         match () {
-            () if name.is_empty() || is("identity") || is("snappy") => Ok(Self::Identity),
+            () if name.is_empty() || is("identity") => Ok(Self::Identity),
             () if is("gzip") || is("x-gzip") => Ok(Self::Gzip),
-            () if is("deflate") => Ok(Self::Deflate),
+            () if is("deflate") || is("zlib") => Ok(Self::Deflate),
             () if is("zstd") => Ok(Self::Zstd),
+            () if is("snappy") || is("x-snappy-framed") => Ok(Self::Snappy),
             () => Err(ProtocolError::UnknownEncoding { name: name.chars().take(64).collect() }),
         }
     }
@@ -51,11 +54,14 @@ pub type Room<'a> = &'a mut dyn FnMut(usize) -> bool;
 pub fn inflate(kind: BodyKind, encoding: Encoding, body: Bytes, room: Room<'_>) -> Result<Bytes, ProtocolError> {
     let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
-        Encoding::Identity if body.len() > REQUEST_INFLATED_BYTES_MAX => return Err(TOO_LARGE),
+        Encoding::Identity | Encoding::Snappy if body.len() > REQUEST_INFLATED_BYTES_MAX => return Err(TOO_LARGE),
         Encoding::Identity => body,
         Encoding::Gzip => read_bounded(MultiGzDecoder::new(&*body), "gzip", room)?,
         Encoding::Deflate => deflate(&body, room)?,
         Encoding::Zstd => zstd(&body, room)?,
+        Encoding::Snappy if kind == BodyKind::LokiProtobuf => return snappy_push(&body, room),
+        Encoding::Snappy if body.starts_with(SNAPPY_STREAM_START) => snappy_stream(&body, room)?,
+        Encoding::Snappy => snappy_or_plain(body, room)?,
     };
     if kind == BodyKind::LokiProtobuf { snappy(&body, room) } else { Ok(body) }
 }
@@ -68,7 +74,7 @@ fn grpc(encoding: Encoding, body: &Bytes) -> Result<(Encoding, Bytes), ProtocolE
     match framed {
         Some(([0, ..], _)) => Ok((Encoding::Identity, body.slice(5..))),
         Some(([1, ..], _)) if encoding != Encoding::Identity => Ok((encoding, body.slice(5..))),
-        _ => Err(damaged("gRPC", "one message is expected, plain or in gzip, deflate or zstd")),
+        _ => Err(damaged("gRPC", "one message is expected, plain or in gzip, deflate, zstd or snappy")),
     }
 }
 
@@ -109,7 +115,8 @@ fn zstd_decoder<R: BufRead>(from: R) -> Result<zstd::stream::read::Decoder<'stat
 pub(super) fn stream(encoding: Encoding, from: Box<dyn Read + Send>) -> Result<Box<dyn Read + Send>, ProtocolError> {
     let mut from = BufReader::with_capacity(INFLATE_PIECE_BYTES, from);
     Ok(match encoding {
-        Encoding::Identity => Box::new(from),
+        // Only Fluent chunks are read this way, and their protocol has no snappy.
+        Encoding::Identity | Encoding::Snappy => Box::new(from),
         Encoding::Gzip => Box::new(MultiGzDecoder::new(from)),
         Encoding::Deflate if from.fill_buf().is_ok_and(is_zlib) => Box::new(ZlibDecoder::new(from)),
         Encoding::Deflate => Box::new(DeflateDecoder::new(from)),
@@ -180,6 +187,43 @@ fn snappy(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
     Ok(inflated.into())
 }
 
+fn snappy_stream(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
+    read_bounded(snap::read::FrameDecoder::new(body), "snappy", room)
+}
+
+/// A Loki push in protobuf with the encoding `snappy`. Usually the header describes the push's own block, but a generic HTTP client
+/// compresses that block once more.
+fn snappy_push(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
+    let inner = if body.starts_with(SNAPPY_STREAM_START) { snappy_stream(body, room) } else { snappy(body, room) }?;
+    if inner.first() == Some(&PUSH_STREAMS_TAG) { Ok(inner) } else { snappy_or_plain(inner, room) }
+}
+
+/// Decompresses a snappy block. A block has no signature, so a body that is not a valid block is taken to be uncompressed.
+fn snappy_or_plain(body: Bytes, room: Room<'_>) -> Result<Bytes, ProtocolError> {
+    if !may_be_snappy(&body) {
+        return Ok(body);
+    }
+    match snappy(&body, room) {
+        Err(ProtocolError::Damaged { .. }) => Ok(body),
+        inflated => inflated,
+    }
+}
+
+/// Whether an encoder may have written this block. It keeps plain text from being refused for the length that its first bytes seem
+/// to declare, and from being decoded because it happens to be a valid block.
+fn may_be_snappy(body: &[u8]) -> bool {
+    let Ok(length) = snap::raw::decompress_len(body) else { return false };
+    if std::str::from_utf8(body).is_ok() {
+        // Only short blocks are valid UTF-8. They add at most a length byte and a tag to their input.
+        return length < 0x80 && body.len() <= length + 2;
+    }
+    length <= body.len().saturating_mul(SNAPPY_RATIO_MAX)
+}
+
+/// The stream identifier with which the snappy framing format begins. No valid block begins like this.
+const SNAPPY_STREAM_START: &[u8] = b"\xff\x06\x00\x00sNaPpY";
+/// The protobuf tag of `PushRequest.streams`.
+const PUSH_STREAMS_TAG: u8 = 0x0a;
 /// No element of a snappy block makes more of a byte: three bytes copy at most 64.
 const SNAPPY_RATIO_MAX: usize = 64;
 
@@ -213,8 +257,15 @@ mod tests {
                 encoder.finish().unwrap()
             }
             Encoding::Zstd => zstd::encode_all(body, 1).unwrap(),
+            Encoding::Snappy => snap::raw::Encoder::new().compress_vec(body).unwrap(),
         }
         .into()
+    }
+
+    fn framed(body: &[u8]) -> Bytes {
+        let mut encoder = snap::write::FrameEncoder::new(Vec::new());
+        encoder.write_all(body).unwrap();
+        encoder.into_inner().unwrap().into()
     }
 
     proptest! {
@@ -235,8 +286,15 @@ mod tests {
         }
 
         #[test]
+        fn snappy_is_undone_as_a_block_and_as_a_stream(body in "[a-c]{0,200}|[ -~]{0,200}|.{0,2000}") {
+            for sent in [compress(Encoding::Snappy, body.as_bytes()), framed(body.as_bytes())] {
+                prop_assert_eq!(inflate(BodyKind::Records, Encoding::Snappy, sent).unwrap(), body.as_bytes());
+            }
+        }
+
+        #[test]
         fn arbitrary_bytes_never_panic(body in proptest::collection::vec(any::<u8>(), 0..512)) {
-            for encoding in ENCODINGS {
+            for encoding in ENCODINGS.into_iter().chain([Encoding::Snappy]) {
                 for kind in [BodyKind::Json, BodyKind::LokiProtobuf] {
                     let _ = inflate(kind, encoding, body.clone().into());
                 }
@@ -254,9 +312,44 @@ mod tests {
     }
 
     #[test]
+    fn a_push_in_protobuf_may_be_compressed_with_snappy_once_or_twice() {
+        let push = b"\x0a\x09\x0a\x07{a=\"b\"}";
+        let block = compress(Encoding::Snappy, push);
+        for sent in [framed(push), framed(&block), compress(Encoding::Snappy, &block), block] {
+            assert_eq!(inflate(BodyKind::LokiProtobuf, Encoding::Snappy, sent).unwrap(), &push[..]);
+        }
+    }
+
+    #[test]
+    fn a_plain_body_that_is_declared_as_snappy_stays_as_it_is() {
+        // `{` declares 123 bytes, and each `|` a literal of 32.
+        let valid_block = format!("{{|{0}|{0}|{0}h{1}", "a".repeat(32), "a".repeat(27));
+        assert!(snap::raw::Decoder::new().decompress_vec(valid_block.as_bytes()).is_ok());
+        let declares_too_much = format!("\u{feff}{}", "text\n".repeat(1 << 20));
+        let bodies: [&[u8]; 5] = [
+            b"",
+            br#"{"streams":[]}"#,
+            b"\xc4\xd6\xdc in Latin-1",
+            valid_block.as_bytes(),
+            declares_too_much.as_bytes(),
+        ];
+        for body in bodies {
+            assert!(inflate(BodyKind::Records, Encoding::Snappy, Bytes::copy_from_slice(body)).unwrap() == body);
+        }
+    }
+
+    #[test]
+    fn a_snappy_stream_that_is_cut_short_is_refused() {
+        let whole = framed(b"one line\nand another\n");
+        let refused = inflate(BodyKind::Records, Encoding::Snappy, whole.slice(..whole.len() - 1)).unwrap_err();
+        assert!(matches!(refused, ProtocolError::Damaged { .. }), "{refused}");
+    }
+
+    #[test]
     fn bombs_are_refused_as_too_large() {
         let zeros = vec![0; REQUEST_INFLATED_BYTES_MAX + 1];
-        for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd] {
+        assert_eq!(inflate(BodyKind::Json, Encoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
+        for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd, Encoding::Snappy] {
             let refused = inflate(BodyKind::Json, encoding, compress(encoding, &zeros)).unwrap_err();
             assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{encoding:?}: {refused}");
         }
@@ -280,6 +373,8 @@ mod tests {
             (BodyKind::Json, Encoding::Gzip, compress(Encoding::Gzip, &lines)),
             (BodyKind::Json, Encoding::Deflate, compress(Encoding::Deflate, &lines)),
             (BodyKind::Json, Encoding::Zstd, compress(Encoding::Zstd, &lines)),
+            (BodyKind::Json, Encoding::Snappy, compress(Encoding::Snappy, &lines)),
+            (BodyKind::Json, Encoding::Snappy, framed(&lines)),
             (BodyKind::LokiProtobuf, Encoding::Identity, block.into()),
         ] {
             let room = |left: usize| {
@@ -324,7 +419,7 @@ mod tests {
     #[test]
     fn headers_name_an_encoding_or_are_refused() {
         assert_eq!(Encoding::from_header(None).unwrap(), Encoding::Identity);
-        assert_eq!(Encoding::from_header(Some(" SNAPPY ")).unwrap(), Encoding::Identity);
+        assert_eq!(Encoding::from_header(Some(" SNAPPY ")).unwrap(), Encoding::Snappy);
         assert_eq!(Encoding::from_header(Some("GZip")).unwrap(), Encoding::Gzip);
         assert_eq!(Encoding::from_header(Some("deflate")).unwrap(), Encoding::Deflate);
         assert_eq!(Encoding::from_header(Some("zstd")).unwrap(), Encoding::Zstd);

@@ -232,6 +232,7 @@ fn encoded(encoding: Encoding, body: &[u8]) -> Vec<u8> {
             writer.finish().expect(MEMORY)
         }
         Encoding::Zstd => zstd::stream::encode_all(body, 1).expect(MEMORY),
+        Encoding::Snappy => snap::raw::Encoder::new().compress_vec(body).expect(MEMORY),
     }
 }
 
@@ -260,6 +261,8 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
         0 => Encoding::Gzip,
         1 => Encoding::Deflate,
         2 => Encoding::Zstd,
+        // A damaged push that is compressed twice cannot always be told from one that is compressed once.
+        3 if kind != BodyKind::LokiProtobuf => Encoding::Snappy,
         _ => Encoding::Identity,
     };
     let block = if kind == BodyKind::LokiProtobuf { snap::raw::Encoder::new().compress_vec(&body).ok() } else { None };

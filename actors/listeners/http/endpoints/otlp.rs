@@ -136,7 +136,7 @@ pub(super) fn answer(head: &Parts, landed: Landed<'_>) -> Response {
 
 /// A call that fails is answered with headers alone. One that succeeds has its message, and its status behind that.
 pub(super) fn answer_call(_: &Parts, landed: Landed<'_>) -> Response {
-    let usual = [("content-type", "application/grpc"), ("grpc-accept-encoding", "gzip,deflate,zstd")];
+    let usual = [("content-type", "application/grpc"), ("grpc-accept-encoding", "gzip,deflate,zstd,snappy")];
     let refused = match outcome(landed) {
         Ok(landing) => {
             let message = Exported::of(landing).encode_to_vec();
