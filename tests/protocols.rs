@@ -13,6 +13,8 @@ mod harness;
 mod losses;
 #[path = "protocols/rejections.rs"]
 mod rejections;
+#[path = "protocols/routes.rs"]
+mod routes;
 
 use std::cell::Cell;
 use std::fmt::Write as _;

@@ -5,6 +5,8 @@
 
 #[path = "secure/audit.rs"]
 mod audit;
+#[path = "secure/datadog.rs"]
+mod datadog;
 #[path = "secure/escalation.rs"]
 mod escalation;
 mod harness;
@@ -144,6 +146,10 @@ async fn every_route_answers_those_who_have_its_role_and_nobody_else() {
         let path = path.replace('{', "%7B").replace('}', "%7D").replace('"', "%22").replace('~', "%7E");
         for (role, token) in &tokens {
             asked.push((method.parse::<Method>().unwrap(), needs, path.clone(), *role, token.clone()));
+            if matches!(needs, "write" | "read") {
+                let slashed = if path.contains('?') { path.replacen('?', "/?", 1) } else { format!("{path}/") };
+                asked.push((method.parse().unwrap(), needs, slashed, *role, token.clone()));
+            }
         }
     }
     // Who fails waits for his answer, so they are asked side by side.

@@ -5,7 +5,7 @@ use super::*;
 const AUDIT: &str = "query=%7Bservice_name%3D%22millpond-audit%22%7D";
 
 /// Waits until the audit log contains all of these, and returns it.
-async fn audited(world: &World, texts: &[&str]) -> String {
+pub(super) async fn audited(world: &World, texts: &[&str]) -> String {
     wait_until("the audit log has the records", SOON, async || {
         let admin = world.cluster.credentials().unwrap().tenant("audit").unwrap();
         let (_, log) =
@@ -81,7 +81,7 @@ async fn no_token_reaches_it_or_an_error_or_the_log(world: &World) {
     let (leaky, admin) = (world.cluster.credentials_of(&secret).unwrap(), world.cluster.credentials().unwrap());
     let mut seen = String::new();
     for (who, method, path) in [
-        (nobody(world), Method::POST, format!("/v1/input/{secret}")),
+        (nobody(world), Method::POST, format!("/v1/input/{secret}/more")),
         (nobody(world), Method::POST, format!("/services/collector?token={secret}")),
         (nobody(world), secret.parse().unwrap(), "/api/v1/status".to_owned()),
         (admin.clone(), Method::POST, format!("/api/v1/tokens/{secret}/revoke")),

@@ -27,7 +27,7 @@ use super::pages::Pages;
 use super::pass::Pass;
 use super::query::refusal;
 use super::routes::{audited_path, need, short};
-use super::{head, websocket};
+use super::{head, paths, websocket};
 use crate::audit::{Asked, Audit};
 use crate::metrics::Metrics;
 
@@ -98,7 +98,7 @@ impl Entrance {
 
     /// Whether records are sent to this path.
     pub(super) fn is_for_senders(&self, method: &Method, path: &str) -> bool {
-        self.senders.is_some() && Endpoint::at(method, path).is_some()
+        self.senders.is_some() && Endpoint::at(method, paths::canonical(method, path).0).is_some()
     }
 
     /// Answers a request that comes from there.
@@ -108,6 +108,7 @@ impl Entrance {
             drain(body);
             return refusal(refused);
         }
+        paths::rewrite(&mut head);
         websocket::unpack_headers(&mut head.headers);
         let endpoint = Endpoint::at(&head.method, head.uri.path());
         let need = endpoint.map_or_else(|| need(&head.method, head.uri.path()), |endpoint| endpoint.need);

@@ -29,6 +29,9 @@ use crate::secrets;
 use crate::site::Site;
 use crate::tls::role_name;
 
+/// The header in which Datadog's clients send their token.
+pub(super) const DATADOG_KEY_HEADER: &str = "dd-api-key";
+
 /// Where a request comes from, as far as the connection tells.
 #[derive(Clone, Debug, Default)]
 pub struct Whence {
@@ -229,7 +232,7 @@ pub(super) fn asker(request: &Request) -> Result<Arc<Identity>, AccessError> {
 /// The token that a request shows.
 fn shown(headers: &HeaderMap) -> Option<String> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
-        return Some(headers.get("dd-api-key")?.to_str().unwrap_or_default().trim().to_owned());
+        return Some(headers.get(DATADOG_KEY_HEADER)?.to_str().unwrap_or_default().trim().to_owned());
     };
     let value = value.to_str().unwrap_or_default().trim();
     let (scheme, rest) = value.split_once(' ').unwrap_or((value, ""));

@@ -20,6 +20,7 @@ mod overview;
 pub mod pages;
 pub mod params;
 mod pass;
+mod paths;
 pub mod places;
 mod progress;
 mod push;

@@ -116,6 +116,11 @@ pub(super) fn has_row(path: &str) -> bool {
     ROUTES.iter().any(|(pattern, _)| fits(pattern, path))
 }
 
+/// Whether a path belongs to the query API.
+pub(super) fn is_for_queries(path: &str) -> bool {
+    ROUTES.iter().any(|(pattern, need)| (*need == READ || pattern.starts_with("/loki/")) && fits(pattern, path))
+}
+
 /// What a request needs.
 pub(super) fn need(method: &Method, path: &str) -> Need {
     if let Some(endpoint) = Endpoint::at(method, path) {

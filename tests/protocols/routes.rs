@@ -1,0 +1,136 @@
+//! Every ingest route, with every content encoding and with a trailing slash.
+
+use std::io::Write as _;
+
+use flate2::Compression;
+use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
+use millpond_actors::client::dialect::{Dialect, Sample};
+use serde_json::json;
+
+use super::harness::{World, now};
+use super::listening;
+
+const JSON: &str = "application/json";
+
+#[derive(Clone, Copy, Debug)]
+enum Body {
+    Of(Dialect),
+    LokiJson,
+    Document,
+    Text,
+}
+
+const ROUTES: [(&str, Body); 19] = [
+    ("/loki/api/v1/push", Body::Of(Dialect::Loki)),
+    ("/loki/api/v1/push", Body::LokiJson),
+    ("/api/prom/push", Body::Of(Dialect::Loki)),
+    ("/api/v1/records", Body::Document),
+    ("/api/v1/records", Body::Text),
+    ("/v1/logs", Body::Of(Dialect::Otlp)),
+    ("/v1/logs", Body::Of(Dialect::OtlpJson)),
+    ("/otlp/v1/logs", Body::Of(Dialect::Otlp)),
+    ("/opentelemetry.proto.collector.logs.v1.LogsService/Export", Body::Of(Dialect::OtlpGrpc)),
+    ("/logs/_bulk", Body::Of(Dialect::Elasticsearch)),
+    ("/logs/_doc", Body::Document),
+    ("/services/collector", Body::Of(Dialect::Splunk)),
+    ("/services/collector/event", Body::Of(Dialect::Splunk)),
+    ("/services/collector/raw", Body::Text),
+    ("/api/v2/logs", Body::Of(Dialect::Datadog)),
+    ("/v1/input", Body::Of(Dialect::Datadog)),
+    ("/v1/input/key", Body::Of(Dialect::Datadog)),
+    ("/upload", Body::Of(Dialect::Journald)),
+    ("/gelf", Body::Of(Dialect::Gelf)),
+];
+
+type Compress = fn(&[u8]) -> Vec<u8>;
+
+/// The value of the header, and what a sender does with the body.
+const ENCODINGS: [(&str, Compress); 10] = [
+    ("identity", <[u8]>::to_vec),
+    ("gzip", gzip),
+    ("deflate", zlib),
+    ("deflate", raw_deflate),
+    ("zlib", zlib),
+    ("zstd", |body| zstd::encode_all(body, 1).unwrap()),
+    ("snappy", |body| snap::raw::Encoder::new().compress_vec(body).unwrap()),
+    ("snappy", snappy_stream),
+    ("x-snappy-framed", snappy_stream),
+    // Loki ignores this header, and so did earlier releases.
+    ("snappy", <[u8]>::to_vec),
+];
+
+fn gzip(body: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(body).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn zlib(body: &[u8]) -> Vec<u8> {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(body).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn raw_deflate(body: &[u8]) -> Vec<u8> {
+    let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(body).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn snappy_stream(body: &[u8]) -> Vec<u8> {
+    let mut encoder = snap::write::FrameEncoder::new(Vec::new());
+    encoder.write_all(body).unwrap();
+    encoder.into_inner().unwrap()
+}
+
+/// Sends one record with this text.
+async fn send(world: &World, path: &str, body: Body, (encoding, compress): (&str, Compress), text: &str) {
+    let samples = [Sample { time: now(), service: "api", text, fields: Vec::new() }];
+    let (media, header, sent) = match body {
+        Body::Of(Dialect::OtlpGrpc) => {
+            let message = compress(&Dialect::Otlp.encode(&samples));
+            let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+            ("application/grpc", "grpc-encoding", [&[u8::from(encoding != "identity")][..], &length, &message].concat())
+        }
+        Body::Of(dialect) => (dialect.route().unwrap().1, "content-encoding", compress(&dialect.encode(&samples))),
+        Body::LokiJson => {
+            let push = json!({ "streams": [{ "stream": { "app": "api" }, "values": [[now().to_string(), text]] }] });
+            (JSON, "content-encoding", compress(push.to_string().as_bytes()))
+        }
+        Body::Document => (JSON, "content-encoding", compress(json!({ "message": text }).to_string().as_bytes())),
+        Body::Text => ("text/plain", "content-encoding", compress(text.as_bytes())),
+    };
+    let answer = world.post_with(1, path, &[("content-type", media), (header, encoding)], sent).await;
+    assert!(answer.status.is_success(), "{text}: {} {}", answer.status, answer.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_ingest_route_takes_every_encoding_and_a_trailing_slash() {
+    let (mut world, _) = listening(1, "", &[]);
+    world.start_all().await;
+    let mut sent = Vec::new();
+    for (path, body) in ROUTES {
+        for (number, encoding) in ENCODINGS.into_iter().enumerate() {
+            for path in [path.to_owned(), format!("{path}/")] {
+                let text = format!("{path} {body:?} {} {number}{}", encoding.0, " again".repeat(30));
+                send(&world, &path, body, encoding, &text).await;
+                sent.push(text);
+            }
+        }
+    }
+    let stored = world.leader_lines(1, 0).await;
+    for (stored, sent) in stored.iter().zip(&sent) {
+        assert_eq!(stored, sent);
+    }
+    assert_eq!(stored.len(), sent.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_with_a_trailing_slash_keeps_its_parameters() {
+    let (mut world, _) = listening(1, "", &[]);
+    world.start_all().await;
+    send(&world, "/loki/api/v1/push", Body::LokiJson, ENCODINGS[0], "found").await;
+    let answer = world.get(1, "/loki/api/v1/query_range/?query=%7Bapp%3D%22api%22%7D").await;
+    assert!(answer.text().contains("found"), "{}", answer.text());
+    assert!(world.get(1, "/loki/api/v1/label/app/values/").await.text().contains("api"));
+}
