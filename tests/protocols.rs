@@ -9,6 +9,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
 
 mod harness;
+#[path = "protocols/heartbeat.rs"]
+mod heartbeat;
 #[path = "protocols/losses.rs"]
 mod losses;
 #[path = "protocols/rejections.rs"]

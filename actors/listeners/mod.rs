@@ -2,6 +2,7 @@
 
 mod datagrams;
 mod handshake;
+mod heartbeat;
 pub mod http;
 mod inbox;
 pub mod port;

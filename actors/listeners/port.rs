@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::handshake::SharedKey;
+use super::heartbeat::Heartbeats;
 use super::http::entrance::Entrance;
 use super::http::guard::Whence;
 use super::http::server::HttpArguments;
@@ -50,6 +51,7 @@ pub struct Port {
     settings: Listener,
     socket: Socket,
     key: Option<SharedKey>,
+    heartbeats: Heartbeats,
 }
 
 impl Port {
@@ -74,7 +76,7 @@ impl Port {
             ListenerProtocol::GelfUdp => Socket::Datagrams(Framing::Gelf, udp()?),
         };
         let key = settings.shared_key_file.as_deref().map(SharedKey::read).transpose()?;
-        Ok(Self { settings: settings.clone(), socket, key })
+        Ok(Self { settings: settings.clone(), socket, key, heartbeats: Heartbeats::default() })
     }
 
     /// What is spoken there.
@@ -192,8 +194,10 @@ impl Actor for PortListener {
         let serving = match port.socket.clone() {
             Socket::Http(_) => return Err("the HTTP listener serves this port".into()),
             Socket::Stream(framing, socket) => {
+                let heartbeats = port.heartbeats.serve(framing, &socket);
                 let accepting =
                     accept(socket, port.relay(framing, &around.entrances.everybody)?, Arc::new((port, around)));
+                let accepting = futures_util::future::join(accepting, heartbeats);
                 threads
                     .of_senders()
                     .spawn(async { drop(futures_util::future::select(Box::pin(accepting), ends).await) })

@@ -59,3 +59,9 @@ pub const GELF_CHUNKS_MAX: u8 = 128;
 pub const GELF_CHUNKS_WITHIN: Duration = Duration::from_secs(5);
 /// Chunks of messages that are not whole yet, of one listener. The oldest message gives way.
 pub const GELF_CHUNKS_BYTES: usize = 8 * MIB;
+/// The period in which Fluentd's UDP heartbeats are counted.
+pub const FORWARD_HEARTBEAT_WINDOW: Duration = Duration::from_secs(1);
+/// Heartbeats of one sender that are answered in that period. Fluentd sends one a second by default.
+pub const FORWARD_HEARTBEATS_PER_SENDER_MAX: u8 = 4;
+/// Senders whose heartbeats one listener answers in that period.
+pub const FORWARD_HEARTBEAT_SENDERS_MAX: usize = 16 * KIB;
