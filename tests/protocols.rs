@@ -17,6 +17,8 @@ mod losses;
 mod rejections;
 #[path = "protocols/routes.rs"]
 mod routes;
+#[path = "protocols/tenants.rs"]
+mod tenants;
 
 use std::cell::Cell;
 use std::fmt::Write as _;

@@ -10,6 +10,8 @@ mod harness;
 mod release;
 #[path = "released/retries.rs"]
 mod retries;
+#[path = "released/tenant_label.rs"]
+mod tenant_label;
 
 use std::path::Path;
 use std::sync::Arc;

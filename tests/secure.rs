@@ -12,6 +12,8 @@ mod escalation;
 mod harness;
 #[path = "secure/revocation.rs"]
 mod revocation;
+#[path = "secure/tenant_label.rs"]
+mod tenant_label;
 
 use std::fs;
 use std::path::Path;

@@ -82,7 +82,7 @@ impl Replica {
     /// The offsets that a query finds.
     fn found(&self) -> Vec<u64> {
         let want = Want::Offsets(OffsetQuery { logs: None, from: None, limit: 99 });
-        let request = ShardRequest { tenant: None, want, hidden: Vec::new() };
+        let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         let mut scan = Scan::new(&request, &self.machine.view().unwrap()).unwrap();
         while scan.step().unwrap() {}
         let Found::Records(found) = scan.finish().found else { panic!("records") };

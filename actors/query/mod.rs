@@ -68,9 +68,16 @@ pub struct Scope {
     pub tenant: Option<Arc<str>>,
     /// What who asks may not see.
     pub unseen: Vec<Hidden>,
+    /// Whether streams get the label `__tenant_id__`.
+    pub tenant_label: bool,
 }
 
 impl Scope {
+    /// Whether it names more than one tenant.
+    pub fn has_several_tenants(&self) -> bool {
+        self.tenant.as_ref().is_some_and(|tenants| tenants.contains('|'))
+    }
+
     /// Whether there are streams that who asks may not see.
     pub fn is_narrowed(&self) -> bool {
         !self.unseen.is_empty()
@@ -91,7 +98,12 @@ impl Scope {
 
     /// What is asked of a shard.
     fn request(&self, want: Want, hidden: Vec<Hidden>) -> ShardRequest {
-        ShardRequest { tenant: self.tenant.as_deref().map(str::to_owned), want, hidden }
+        ShardRequest {
+            tenant: self.tenant.as_deref().map(str::to_owned),
+            want,
+            hidden,
+            tenant_label: self.tenant_label,
+        }
     }
 }
 
@@ -206,6 +218,8 @@ impl QueryGate {
     ) -> Result<Page, QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let reader = self.readers.reader(self.readers.turns().client()?);
+        // These records are returned as they are stored, and name their tenant in a field.
+        let scope = Scope { tenant_label: false, ..scope };
         let request = Arc::new(scope.request(Want::Offsets(query), scope.hidden().collect()));
         let read = async {
             reader.cost().go_on().await?;

@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn a_request_comes_back_as_it_was_sent() {
         let want = Want::Offsets(OffsetQuery { logs: None, from: Some(7), limit: 3 });
-        let request = ShardRequest { tenant: None, want, hidden: Vec::new() };
+        let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         for source in [PeerSource::Leader { past: Some(9) }, PeerSource::Applied { at_least: 4 }] {
             let ticket = Ticket { boot: Boot(7), number: 1 };
             let sent = PeerRequest::new(ticket, ShardId(3), source, Duration::from_secs(2), &request);

@@ -149,8 +149,7 @@ impl Actor for Querier {
 impl QuerierState {
     fn ask(&mut self, ticket: u64, ask: Ask) {
         let Ask { question, deadline, queued, cost, reply } = ask;
-        let gather = Gather::new(question.query.clone(), question.scope.tenant.as_deref());
-        let gather = gather.hiding(self.readers.hidden(&question.scope)).explaining(question.explain);
+        let gather = self.readers.gather(question.query.clone(), &question.scope).explaining(question.explain);
         let requests: Vec<Arc<ShardRequest>> = gather.requests().into_iter().map(Arc::new).collect();
         let mut waiting = VecDeque::new();
         for shard in (0..self.readers.site().board.shards()).map(ShardId) {

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
+use millpond::query::merge::Gather;
 use millpond::query::partial::{Made, Partial};
-use millpond::query::plan::ShardRequest;
+use millpond::query::plan::{Query, ShardRequest};
 use millpond::query::scan::{Pace, Scan};
 use millpond::query::{QueryError, View};
 use millpond::retention::Hidden;
@@ -144,6 +145,11 @@ impl Readers {
             Some(Hidden { tenant: Some(name.clone()), matchers: Vec::new(), before: limits.oldest(now)? })
         });
         self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
+    }
+
+    /// Starts to gather the answer to a query within a scope.
+    pub(super) fn gather(&self, query: Query, scope: &Scope) -> Gather {
+        Gather::new(query, scope.tenant.as_deref()).hiding(self.hidden(scope)).labeling_tenants(scope.tenant_label)
     }
 
     pub(super) fn site(&self) -> &Site {

@@ -12,7 +12,7 @@ use millpond::id::ShardId;
 use millpond::limits;
 use millpond::query::QueryError;
 use millpond::query::ast::LogExpr;
-use millpond::query::merge::{AnswerRecord, Gather, Outcome, records};
+use millpond::query::merge::{AnswerRecord, Outcome, records};
 use millpond::query::partial::{Found, FoundRecords, Partial};
 use millpond::query::plan::{Direction, LogQuery, OffsetQuery, Query, Want};
 use millpond::query::turns::Kind;
@@ -125,7 +125,7 @@ async fn history(
         direction: Direction::Backward,
         after: None,
     };
-    let mut gather = Gather::new(Query::Logs(query), scope.tenant.as_deref()).hiding(readers.hidden(scope));
+    let mut gather = readers.gather(Query::Logs(query), scope);
     let mut held = reader.cost().hold(0);
     let request = Arc::new(gather.requests().remove(0));
     let mut cursors = BTreeMap::new();

@@ -80,6 +80,12 @@ impl Records {
         &self.streams
     }
 
+    /// The same records, with each stream replaced by what `replace` returns for it.
+    #[must_use]
+    pub fn map_streams(self, replace: impl FnMut(&Stream) -> Stream) -> Self {
+        Self { streams: self.streams.iter().map(replace).collect(), ..self }
+    }
+
     /// The index of a stream and rows of it, in the order of the rows.
     pub fn runs(&self) -> &[(u32, Range<u32>)] {
         &self.runs

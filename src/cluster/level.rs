@@ -9,6 +9,7 @@
 //! | 1 | d5d95e2 | |
 //! | 2 | 0.1.0 | shards store a part of a batch and forget idempotency keys: log 3; cluster state 4 |
 //! | 3 | 0.1.0 | tokens, limits of tenants, queries of several tenants: cluster state 5 |
+//! | 4 | 0.2.0 | shards add the label `__tenant_id__` to searches of several tenants: cluster state 6 |
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,10 @@ impl Level {
     pub const PARTS: Self = Self(2);
     /// Since this level the cluster keeps tokens and limits of tenants.
     pub const ACCESS: Self = Self(3);
+    /// Since this level a request to a shard may ask for the label `__tenant_id__`.
+    pub const TENANT_LABEL: Self = Self(4);
     /// The newest that this build knows.
-    pub const NEWEST: Self = Self::ACCESS;
+    pub const NEWEST: Self = Self::TENANT_LABEL;
 
     /// The version under which state and commands of this level are encoded. A build that does not know the level refuses it.
     pub(super) const fn encoding(self) -> u8 {
@@ -96,7 +99,7 @@ mod tests {
         let mut cluster = placed_on(3, 3);
         let later = Command::RaiseLevel { level: Level(Level::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(Index(cluster.applied().0 + 1), &later).unwrap_err();
-        assert!(matches!(refused, ClusterError::Version { version: 6, .. }), "{refused}");
+        assert!(matches!(refused, ClusterError::Version { version: 7, .. }), "{refused}");
     }
 
     #[test]

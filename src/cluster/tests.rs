@@ -111,7 +111,7 @@ fn shards_are_placed_once() {
 #[test]
 fn another_version_is_named() {
     let error = Cluster::default().apply(Index(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
-    assert!(matches!(error, ClusterError::Version { version: 6, .. }));
+    assert!(matches!(error, ClusterError::Version { version: 7, .. }));
     assert!(error.to_string().contains("start a newer one"), "{error}");
     assert_eq!(error.class(), Class::Fatal);
     let error = Cluster::decode(&[0x92, 1, 0xc0]).unwrap_err();

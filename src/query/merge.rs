@@ -100,6 +100,7 @@ pub struct Gather {
     query: Query,
     tenant: Option<String>,
     hidden: Vec<Hidden>,
+    tenant_label: bool,
     state: State,
     seen: Seen,
     parts: u64,
@@ -149,7 +150,19 @@ impl Gather {
         };
         let (tenant, hidden) = (tenant.map(str::to_owned), Vec::new());
         let (seen, missing) = (Seen::default(), Vec::new());
-        Self { query, tenant, hidden, state, seen, parts: 0, missing, explained: None, bytes: 0, numbers: 0 }
+        Self {
+            query,
+            tenant,
+            hidden,
+            tenant_label: false,
+            state,
+            seen,
+            parts: 0,
+            missing,
+            explained: None,
+            bytes: 0,
+            numbers: 0,
+        }
     }
 
     /// The same, and the answer says how it came about, where `explain`.
@@ -164,10 +177,19 @@ impl Gather {
         Self { hidden, ..self }
     }
 
+    /// The same, with the label `__tenant_id__` on every stream if `tenant_label` is set.
+    #[must_use]
+    pub fn labeling_tenants(self, tenant_label: bool) -> Self {
+        Self { tenant_label, ..self }
+    }
+
+    fn request(&self, want: Want) -> ShardRequest {
+        ShardRequest { tenant: self.tenant.clone(), want, hidden: self.hidden.clone(), tenant_label: self.tenant_label }
+    }
+
     /// What to ask of every shard.
     pub fn requests(&self) -> Vec<ShardRequest> {
-        let hidden = |request| ShardRequest { hidden: self.hidden.clone(), ..request };
-        self.query.requests(self.tenant.as_deref()).into_iter().map(hidden).collect()
+        self.query.requests(self.tenant.as_deref()).into_iter().map(|request| self.request(request.want)).collect()
     }
 
     /// Takes one shard's part of the request at this position of [`Gather::requests`]. Where the part was cut and the
@@ -219,11 +241,7 @@ impl Gather {
         if self.bytes > QUERY_BYTES_MAX {
             return Err(QueryError::Memory { max: QUERY_BYTES_MAX });
         }
-        Ok(next.map(|query| ShardRequest {
-            tenant: self.tenant.clone(),
-            want: Want::Records(query),
-            hidden: self.hidden.clone(),
-        }))
+        Ok(next.map(|query| self.request(Want::Records(query))))
     }
 
     /// What is held of the answer, in bytes.

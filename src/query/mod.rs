@@ -24,6 +24,7 @@ pub mod range;
 mod re2;
 pub mod scan;
 pub mod template;
+pub mod tenant_label;
 pub mod time;
 pub mod turns;
 pub mod written;

@@ -5,7 +5,8 @@
 //! (t - window, t]. This file does not know which shards there are.
 //!
 //! On the wire a request and a [`Partial`](super::partial::Partial) are one version byte, now 3, and the value in
-//! MessagePack, structures as arrays. What is hidden comes last in a request and is left out where nothing is.
+//! MessagePack, structures as arrays. A request ends with `hidden` and `tenant_label`. Trailing defaults are left out, so that older
+//! builds can read it.
 
 use std::ops::RangeInclusive;
 
@@ -227,6 +228,9 @@ pub struct ShardRequest {
     /// What is not shown, also where it is wanted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<Hidden>,
+    /// Whether streams get the label `__tenant_id__`. Builds that do not know `Level::TENANT_LABEL` refuse such a request.
+    #[serde(default, skip_serializing)]
+    pub tenant_label: bool,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -240,7 +244,9 @@ pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T,
 impl ShardRequest {
     /// Its bytes between nodes.
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        let Self { tenant, want, hidden, tenant_label } = self;
+        // Fields are known by their position, so an empty `hidden` is written if another field follows it.
+        if *tenant_label { encode(&(tenant, want, hidden, tenant_label)) } else { encode(self) }
     }
 
     /// Reads what another node encoded; `QueryError::Codec` where the bytes are no request of this version.
@@ -402,7 +408,8 @@ impl Query {
             Self::Streams(streams) => vec![Want::Streams(streams.clone())],
             Self::Overview(overview) => overview.wants(),
         };
-        wants.into_iter().map(|want| ShardRequest { tenant: tenant.clone(), want, hidden: Vec::new() }).collect()
+        let request = |want| ShardRequest { tenant: tenant.clone(), want, hidden: Vec::new(), tenant_label: false };
+        wants.into_iter().map(request).collect()
     }
 }
 
@@ -631,6 +638,14 @@ mod tests {
         assert_eq!(start("sum_over_time({a=\"b\"} | unwrap n [1m] offset 1us)"), -900);
         let far = Query::instant("rate({a=\"b\"}[1m] offset -1ns)", i64::MAX);
         assert!(matches!(far, Err(QueryError::Parameter { name, .. }) if name == "offset"));
+    }
+
+    #[test]
+    fn a_request_has_a_fourth_field_only_if_it_asks_for_the_tenant_label() {
+        let plain = Query::instant("rate({a=\"b\"}[1m])", 0).unwrap().requests("a|b").remove(0);
+        let labeled = ShardRequest { tenant_label: true, ..plain.clone() };
+        assert_eq!((plain.encode()[1], labeled.encode()[1]), (0x92, 0x94));
+        assert_eq!(ShardRequest::decode(&labeled.encode()).unwrap(), labeled);
     }
 
     #[test]

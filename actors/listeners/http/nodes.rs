@@ -521,7 +521,7 @@ mod tests {
         let said = |cluster: &Cluster, levels: &BTreeMap<NodeId, Level>| {
             UpgradeReport::of(&cluster.upgrade(levels)).unfinished()
         };
-        let waits = "level 1 of 3: node 2 runs an older build, node 4 is not connected";
+        let waits = "level 1 of 4: node 2 runs an older build, node 4 is not connected";
         assert_eq!(said(&cluster, &levels).as_deref(), Some(waits));
         levels.extend([(NodeId(2), Level::NEWEST), (NodeId(4), Level::NEWEST)]);
         assert!(said(&cluster, &levels).unwrap().contains("`millpond upgrade finish`"));

@@ -54,6 +54,11 @@ impl Params {
         self.0.iter().filter(wanted).map(|(_, value)| value.as_str())
     }
 
+    /// Whether the value of any parameter contains this text.
+    pub(super) fn mention(&self, text: &str) -> bool {
+        self.0.iter().any(|(_, value)| value.contains(text))
+    }
+
     /// A parameter that is a whole number.
     pub fn number(&self, name: &str) -> Result<Option<u64>, QueryError> {
         let parse = |value: &str| {

@@ -18,13 +18,14 @@ use millpond::id::Level;
 use millpond::query::QueryError;
 use millpond::query::answer::Encoding;
 use millpond::query::plan::{Direction, Query, RangeParameters, StreamsWant};
+use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::{parse_duration, parse_time};
 use millpond::retention::Hidden;
 use tokio::time::Instant;
 
 use super::guard::asker;
 use super::intake::{Refused, named_tenant};
-use super::params::Params;
+use super::params::{Params, decode_segment};
 use super::{overview, records_out, sending, tail};
 use crate::audit::Did;
 use crate::query::{QueryGate, Question, Scope};
@@ -111,7 +112,11 @@ impl Asked {
     async fn of(gate: &QueryGate, request: Request) -> Result<Self, Refused> {
         let scope = scope(gate, &request)?;
         let encoding = encoding(request.headers());
+        let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
         let params = Params::of(request).await?;
+        if in_path || params.mention(TENANT_LABEL) {
+            require_tenant_label(&scope)?;
+        }
         Ok(Self { scope, encoding, params, now: gate.site().env.clock.now() })
     }
 
@@ -128,12 +133,22 @@ impl Asked {
 pub(super) fn scope(gate: &QueryGate, request: &Request) -> Result<Scope, Refused> {
     let identity = asker(request)?;
     let tenant = identity.asks_of(named_tenant(request.headers())?)?;
-    if tenant.as_ref().is_some_and(|tenants| tenants.contains('|')) && gate.site().board.level() < Level::ACCESS {
+    let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.level());
+    let scope = Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen, tenant_label: false };
+    if scope.has_several_tenants() && level < Level::ACCESS {
         let why = "records of several tenants are searched once `millpond upgrade finish` was run";
         return Err(Refused::new(StatusCode::CONFLICT, why));
     }
-    let unseen = Hidden::but(&identity.grant.matchers);
-    Ok(Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen })
+    Ok(Scope { tenant_label: scope.has_several_tenants() && level >= Level::TENANT_LABEL, ..scope })
+}
+
+/// Checks a request that mentions the tenant label. During an upgrade shards do not add the label, and the answer would be wrong.
+pub(super) fn require_tenant_label(scope: &Scope) -> Result<(), Refused> {
+    if scope.has_several_tenants() && !scope.tenant_label {
+        let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
+        return Err(Refused::new(StatusCode::CONFLICT, why));
+    }
+    Ok(())
 }
 
 fn time(params: &Params, name: &str, default: i64) -> Result<i64, QueryError> {

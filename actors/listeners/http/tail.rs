@@ -12,11 +12,12 @@ use millpond::query::QueryError;
 use millpond::query::answer::tail_frame;
 use millpond::query::ast::Expr;
 use millpond::query::plan;
+use millpond::query::tenant_label::TENANT_LABEL;
 use millpond::query::time::parse_time;
 
 use super::intake::Refused;
 use super::params::Params;
-use super::query::{encoding, refusal, scope, text};
+use super::query::{encoding, refusal, require_tenant_label, scope, text};
 use super::websocket::Opening;
 use crate::metrics::Metrics;
 use crate::query::{QueryGate, TailQuestion};
@@ -71,5 +72,9 @@ fn question(gate: &QueryGate, request: &Request) -> Result<TailQuestion, Refused
         let error = QueryError::Parameter { name: "delay_for".to_owned(), value: delay.to_string(), expected };
         return Err(error.into());
     }
-    Ok(TailQuestion { scope: scope(gate, request)?, logs, start, limit })
+    let scope = scope(gate, request)?;
+    if params.mention(TENANT_LABEL) {
+        require_tenant_label(&scope)?;
+    }
+    Ok(TailQuestion { scope, logs, start, limit })
 }

@@ -80,9 +80,12 @@ pub struct FoundVolume {
 
 impl VolumeQuery {
     /// The series a stream counts for; none where it counts for nothing. A name that stands for a series is its own value.
-    pub fn series_of(&self, stream: &Labels) -> Vec<Labels> {
+    /// `tenant_label` says whether the scan has added that label.
+    pub fn series_of(&self, stream: &Labels, tenant_label: bool) -> Vec<Labels> {
         let held = |names: &[String]| -> Vec<(String, String)> {
-            let wanted = |name: &str| !is_hidden(name) && (names.is_empty() || names.iter().any(|named| named == name));
+            let wanted = |name: &str| {
+                !is_hidden(name, tenant_label) && (names.is_empty() || names.iter().any(|named| named == name))
+            };
             pairs(stream).into_iter().filter(|(name, _)| wanted(name)).collect()
         };
         match &self.by {
@@ -202,7 +205,7 @@ mod tests {
     fn a_stream_counts_for_the_series_of_its_labels() {
         let stream = Labels::new([("app", "a"), ("env", "x"), ("team", "t")]);
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
-        let series = |by| query(by).series_of(&stream);
+        let series = |by| query(by).series_of(&stream, false);
         let by = |listed: &[&str], required| series(VolumeBy::Series { names: names(listed), required });
         assert_eq!(by(&["app", "env"], true), [Labels::new([("app", "a"), ("env", "x")])]);
         assert_eq!(by(&["app", "none"], false), [Labels::new([("app", "a")])]);

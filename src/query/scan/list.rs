@@ -8,24 +8,26 @@ use crate::limits::QUERY_BYTES_MAX;
 use crate::query::error::QueryError;
 use crate::query::partial::{Found, Pairs, pairs};
 use crate::query::plan::{StreamsQuery, StreamsWant};
+use crate::query::tenant_label::TENANT_LABEL;
 
 pub(super) struct Lister {
     want: StreamsWant,
     time: (i64, i64),
+    tenant_label: bool,
     texts: BTreeSet<String>,
     series: BTreeSet<Pairs>,
     bytes: usize,
 }
 
-/// Labels with such names are Millpond's own.
-pub(in crate::query) fn is_hidden(name: &str) -> bool {
-    name.len() >= 4 && name.starts_with("__") && name.ends_with("__")
+/// Labels with such names are Millpond's own and are not listed. The exception is the tenant label, if the scan has added it.
+pub(in crate::query) fn is_hidden(name: &str, tenant_label: bool) -> bool {
+    name.len() >= 4 && name.starts_with("__") && name.ends_with("__") && !(tenant_label && name == TENANT_LABEL)
 }
 
 impl Lister {
-    pub(super) fn new(query: &StreamsQuery) -> Self {
+    pub(super) fn new(query: &StreamsQuery, tenant_label: bool) -> Self {
         let time = (query.start, query.end);
-        Self { want: query.want.clone(), time, texts: BTreeSet::new(), series: BTreeSet::new(), bytes: 0 }
+        Self { want: query.want.clone(), time, tenant_label, texts: BTreeSet::new(), series: BTreeSet::new(), bytes: 0 }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -38,9 +40,10 @@ impl Lister {
     }
 
     pub(super) fn add(&mut self, labels: &Labels) -> Result<(), QueryError> {
+        let is_listed = |name: &str| !is_hidden(name, self.tenant_label);
         match &self.want {
             StreamsWant::Names => {
-                for (name, _) in labels.iter().filter(|(name, _)| !is_hidden(name)) {
+                for (name, _) in labels.iter().filter(|(name, _)| is_listed(name)) {
                     if !self.texts.contains(name) {
                         self.bytes += name.len() + 64;
                         self.texts.insert(name.to_owned());
@@ -48,14 +51,14 @@ impl Lister {
                 }
             }
             StreamsWant::Values(name) => {
-                if let Some(value) = labels.get(name).filter(|value| !is_hidden(name) && !self.texts.contains(*value)) {
+                if let Some(value) = labels.get(name).filter(|value| is_listed(name) && !self.texts.contains(*value)) {
                     self.bytes += value.len() + 64;
                     self.texts.insert(value.to_owned());
                 }
             }
             StreamsWant::Series => {
                 let mut set = pairs(labels);
-                set.retain(|(name, _)| !is_hidden(name));
+                set.retain(|(name, _)| is_listed(name));
                 let size: usize = set.iter().map(|(name, value)| name.len() + value.len() + 64).sum();
                 if self.series.insert(set) {
                     self.bytes += size;

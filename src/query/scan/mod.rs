@@ -169,7 +169,7 @@ impl Work {
             Self::List(lister) => lister.bytes(),
             Self::Count(counter) => counter.bytes(),
             Self::Fold(sampler) => sampler.bytes(),
-            Self::Survey(Surveyor::Measure(_, volume)) => volume.bytes(),
+            Self::Survey(Surveyor::Measure { volume, .. }) => volume.bytes(),
             Self::Survey(Surveyor::Mine(_, miner)) => miner.bytes(),
             Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.bytes(),
         }
@@ -230,9 +230,9 @@ fn keep_offsets(query: &OffsetQuery) -> Result<Keeper, QueryError> {
 }
 
 /// What is done for an overview, and for which streams.
-fn survey(want: &OverviewWant) -> Result<(Work, Vec<StreamPattern>), QueryError> {
+fn survey(want: &OverviewWant, tenant_label: bool) -> Result<(Work, Vec<StreamPattern>), QueryError> {
     let (work, matchers) = match want {
-        OverviewWant::Volume(query) => (Work::Survey(Surveyor::measure(query)), &query.matchers),
+        OverviewWant::Volume(query) => (Work::Survey(Surveyor::measure(query, tenant_label)), &query.matchers),
         OverviewWant::Patterns(query) => (Work::Survey(Surveyor::mine(query)), &query.matchers),
         OverviewWant::Fields(query) => {
             let FieldsQuery { logs, start, end, line_limit: limit, .. } = query;
@@ -275,10 +275,10 @@ impl Scan {
             Want::Counts(query) => (Work::Count(Counter::new(query)?), one(&query.logs)?),
             Want::Numbers(query) => (Work::Fold(Sampler::new(query, view.shard)?), one(&query.logs)?),
             Want::Offsets(query) => (Work::Keep(keep_offsets(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?),
-            Want::Overview(want) => survey(want)?,
+            Want::Overview(want) => survey(want, request.tenant_label)?,
             Want::Streams(query) => {
                 let selectors = query.selectors.iter().map(|matchers| StreamPattern::new(matchers));
-                (Work::List(Lister::new(query)), selectors.collect::<Result<_, _>>()?)
+                (Work::List(Lister::new(query, request.tenant_label)), selectors.collect::<Result<_, _>>()?)
             }
         };
         let (shard, end, chunks) = (view.shard, view.end, VecDeque::new());
@@ -373,15 +373,18 @@ impl Scan {
                 // Which streams it holds is lost as well.
                 chunk.source.open(self.shard)?;
             }
-            for stream in chunk.source.streams().filter(|stream| self.wants.holds(stream, &chunk.span)) {
-                lister.add(&stream.labels)?;
+            for stream in chunk.source.streams() {
+                if self.wants.holds(stream, &chunk.span) {
+                    lister.add(&self.wants.as_queried(stream).labels)?;
+                }
             }
             return Ok(!self.chunks.is_empty());
         }
         if let Work::Survey(surveyor) = &mut self.work
             && !chunk.source.is_lost()
         {
-            let streams = chunk.source.streams().map(|stream| (stream, self.wants.shown_from(stream)));
+            let streams =
+                chunk.source.streams().map(|stream| (self.wants.as_queried(stream), self.wants.shown_from(stream)));
             if surveyor.take_unread(&chunk.span, streams) {
                 return Ok(!self.chunks.is_empty());
             }
@@ -413,7 +416,7 @@ impl Scan {
     fn open<'a>(shard: ShardId, wants: &mut Wants, chunk: &'a Waiting) -> Result<Chunk<'a>, QueryError> {
         let (source, records) = (&chunk.source, chunk.source.open(shard)?);
         let shown = records.streams().iter().map(|stream| wants.shown_from(stream)).collect();
-        Ok(Chunk { shard, source, span: chunk.span, records, shown })
+        Ok(Chunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), shown })
     }
 
     /// Whether there is more to do: rows of this chunk, or others.

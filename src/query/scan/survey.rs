@@ -1,5 +1,6 @@
 //! Measures what records take, and mines their patterns: what is asked about records without any of them being wanted.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -20,13 +21,13 @@ use crate::query::overview::volume::{Amount, Volume, VolumeBy, VolumeQuery};
 const LEVEL: &str = "detected_level";
 
 pub(super) enum Surveyor {
-    Measure(VolumeQuery, Volume),
+    Measure { query: VolumeQuery, tenant_label: bool, volume: Volume },
     Mine(PatternsQuery, Box<Miner>),
 }
 
 impl Surveyor {
-    pub(super) fn measure(query: &VolumeQuery) -> Self {
-        Self::Measure(query.clone(), Volume::default())
+    pub(super) fn measure(query: &VolumeQuery, tenant_label: bool) -> Self {
+        Self::Measure { query: query.clone(), tenant_label, volume: Volume::default() }
     }
 
     pub(super) fn mine(query: &PatternsQuery) -> Self {
@@ -36,9 +37,8 @@ impl Surveyor {
     /// Timestamps from the first, before the second.
     fn time(&self) -> (i64, i64) {
         match self {
-            Self::Measure(VolumeQuery { start, end, .. }, _) | Self::Mine(PatternsQuery { start, end, .. }, _) => {
-                (*start, *end)
-            }
+            Self::Measure { query: VolumeQuery { start, end, .. }, .. }
+            | Self::Mine(PatternsQuery { start, end, .. }, _) => (*start, *end),
         }
     }
 
@@ -52,23 +52,23 @@ impl Surveyor {
     pub(super) fn take_unread<'a>(
         &mut self,
         span: &Summary,
-        streams: impl Iterator<Item = (&'a Stream, Option<i64>)>,
+        streams: impl Iterator<Item = (Cow<'a, Stream>, Option<i64>)>,
     ) -> bool {
         let (start, end) = self.time();
-        let Self::Measure(query, volume) = self else { return false };
+        let Self::Measure { query, tenant_label, volume } = self else { return false };
         let inside = span.min_timestamp >= start && span.max_timestamp < end;
         if !inside || query.bucket(span.min_timestamp) != query.bucket(span.max_timestamp) {
             return false;
         }
-        let mut held: Vec<&Labels> = Vec::new();
+        let mut held: Vec<Cow<'a, Stream>> = Vec::new();
         let mut same: Option<Vec<Labels>> = None;
         for (stream, shown) in streams {
-            let series = query.series_of(&stream.labels);
+            let series = query.series_of(&stream.labels, *tenant_label);
             let whole = shown.is_some_and(|from| span.min_timestamp >= from);
             if !whole || same.get_or_insert_with(|| series.clone()) != &series {
                 return false;
             }
-            held.push(&stream.labels);
+            held.push(stream);
         }
         let Some(series) = same else { return false };
         let amount = Amount { bytes: span.raw_bytes, entries: span.rows };
@@ -77,7 +77,7 @@ impl Surveyor {
             volume.count_chunk();
         }
         if query.by == VolumeBy::Whole {
-            held.into_iter().for_each(|stream| volume.name_stream(stream));
+            held.iter().for_each(|stream| volume.name_stream(&stream.labels));
         }
         true
     }
@@ -87,8 +87,8 @@ impl Surveyor {
         let (start, end) = self.time();
         let picked = chunk.pick(&(start..=end - 1))?;
         let (seen, held) = match self {
-            Self::Measure(query, volume) => {
-                (measured(query, volume, &chunk.rows(&picked, Projection::ALL)?), volume.bytes())
+            Self::Measure { query, tenant_label, volume } => {
+                (measured(query, *tenant_label, volume, &chunk.rows(&picked, Projection::ALL)?), volume.bytes())
             }
             Self::Mine(_, miner) => {
                 let is_done = chunk.read(mined_alike(miner, &chunk.records, &picked, stopped))?;
@@ -107,14 +107,15 @@ impl Surveyor {
 
     pub(super) fn finish(self) -> OverviewFound {
         match self {
-            Self::Measure(_, volume) => OverviewFound::Volume(volume.found()),
+            Self::Measure { volume, .. } => OverviewFound::Volume(volume.found()),
             Self::Mine(_, miner) => OverviewFound::Patterns(miner.found()),
         }
     }
 }
 
-fn measured(query: &VolumeQuery, volume: &mut Volume, rows: &Rows) -> u64 {
-    let series: Vec<Vec<Labels>> = rows.streams().iter().map(|stream| query.series_of(&stream.labels)).collect();
+fn measured(query: &VolumeQuery, tenant_label: bool, volume: &mut Volume, rows: &Rows) -> u64 {
+    let series: Vec<Vec<Labels>> =
+        rows.streams().iter().map(|stream| query.series_of(&stream.labels, tenant_label)).collect();
     let mut met = vec![false; series.len()];
     for row in 0..rows.len() {
         let stream = rows.stream_indexes()[row] as usize;

@@ -200,7 +200,7 @@ proptest! {
         let direction = Direction::Backward;
         let want = Want::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
         let hidden = Hidden { tenant: None, matchers: everything().matchers, before };
-        let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden] };
+        let request = ShardRequest { tenant: Some("t".into()), want, hidden: vec![hidden], tenant_label: false };
         let Partial { weighed: Weighed { segments, blocks, batches }, seen, .. } = scanned(&request, view);
         let of_segments: usize = view.segments.iter().map(|segment| segment.blocks().len()).sum();
         prop_assert_eq!(segments.all, view.segments.len() as u64);
@@ -223,7 +223,7 @@ proptest! {
         let mut found = Vec::new();
         loop {
             let want = Want::Records(query.clone());
-            let request = ShardRequest { tenant: Some("t".into()), want, hidden: Vec::new() };
+            let request = ShardRequest { tenant: Some("t".into()), want, hidden: Vec::new(), tenant_label: false };
             let Found::Records(part) = scanned(&request, &world.view).found else { panic!("records") };
             let complete = part.complete;
             found.extend(records(ShardId(0), part));
@@ -528,7 +528,9 @@ fn a_segment_that_cannot_be_opened_fails_what_needs_it_and_nothing_else() {
     let lost = first(5, 100).unwrap_err();
     assert!(matches!(&lost, QueryError::Damaged { range: Some(range), .. } if range.earliest == 10), "{lost}");
     let listed = Want::Streams(StreamsQuery { want: StreamsWant::Series, selectors: Vec::new(), start: 0, end: 100 });
-    let mut scan = Scan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new() }, &view).unwrap();
+    let mut scan =
+        Scan::new(&ShardRequest { tenant: None, want: listed, hidden: Vec::new(), tenant_label: false }, &view)
+            .unwrap();
     assert!(matches!(scan.step(), Err(QueryError::Damaged { .. })));
 }
 

@@ -4,13 +4,16 @@
 //! labels of a stream once, and they are known again by where they lie in memory, which decides nothing but how long a scan
 //! takes.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use crate::block::records::Records;
 use crate::block::rows::{Stream, Summary};
 use crate::limits::SCAN_STREAMS_KNOWN;
 use crate::query::error::QueryError;
 use crate::query::pattern::StreamPattern;
 use crate::query::plan::ShardRequest;
+use crate::query::tenant_label::with_tenant_label;
 use crate::retention::Hidden;
 
 /// What was found out of streams.
@@ -23,18 +26,18 @@ impl<T> Default for Known<T> {
     }
 }
 
-impl<T: Copy> Known<T> {
+impl<T: Clone> Known<T> {
     /// What is known of a stream, or what `find` finds out.
     pub(super) fn of(&mut self, stream: &Stream, find: impl FnOnce() -> T) -> T {
         // The stream is kept with it: nothing else comes to lie at its place.
         if let Some((_, known)) = self.0.get(&stream.place()) {
-            return *known;
+            return known.clone();
         }
         if self.0.len() >= SCAN_STREAMS_KNOWN {
             self.0.clear();
         }
         let found = find();
-        self.0.insert(stream.place(), (stream.clone(), found));
+        self.0.insert(stream.place(), (stream.clone(), found.clone()));
         found
     }
 }
@@ -66,22 +69,52 @@ pub(super) struct Wants {
     selectors: Vec<StreamPattern>,
     hidden: Vec<HiddenPattern>,
     known: Known<Option<i64>>,
+    labeler: Labeler,
+}
+
+/// Adds the tenant label to streams, if the request asks for it.
+#[derive(Debug)]
+struct Labeler(Option<Known<Stream>>);
+
+impl Labeler {
+    fn label<'s>(&mut self, stream: &'s Stream) -> Cow<'s, Stream> {
+        match &mut self.0 {
+            Some(known) => Cow::Owned(known.of(stream, || with_tenant_label(stream))),
+            None => Cow::Borrowed(stream),
+        }
+    }
 }
 
 impl Wants {
     /// What a request wants, whose selectors are these.
     pub(super) fn new(request: &ShardRequest, selectors: Vec<StreamPattern>) -> Result<Self, QueryError> {
         let hidden = request.hidden.iter().map(HiddenPattern::new).collect::<Result<_, _>>()?;
-        Ok(Self { tenant: request.tenant.clone(), selectors, hidden, known: Known::default() })
+        let labeler = Labeler(request.tenant_label.then(Known::default));
+        Ok(Self { tenant: request.tenant.clone(), selectors, hidden, known: Known::default(), labeler })
     }
 
-    /// The first timestamp of the stream that is shown; `None` where the stream is not wanted.
+    /// A stored stream as the query sees it.
+    pub(super) fn as_queried<'s>(&mut self, stream: &'s Stream) -> Cow<'s, Stream> {
+        self.labeler.label(stream)
+    }
+
+    /// Stored records with their streams as the query sees them.
+    pub(super) fn records_as_queried(&mut self, records: Records) -> Records {
+        if self.labeler.0.is_none() {
+            return records;
+        }
+        records.map_streams(|stream| self.as_queried(stream).into_owned())
+    }
+
+    /// The first timestamp of the stored stream that is shown; `None` where the stream is not wanted.
     pub(super) fn shown_from(&mut self, stream: &Stream) -> Option<i64> {
-        let Self { tenant, selectors, hidden, known } = self;
+        let Self { tenant, selectors, hidden, known, labeler } = self;
         known.of(stream, || {
             let is_of = |tenants: &String| tenants.split('|').any(|tenant| *tenant == *stream.tenant);
-            let wanted = tenant.as_ref().is_none_or(is_of)
-                && (selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&stream.labels)));
+            let is_selected = |queried: &Stream| selectors.iter().any(|selector| selector.matches(&queried.labels));
+            let wanted =
+                tenant.as_ref().is_none_or(is_of) && (selectors.is_empty() || is_selected(&labeler.label(stream)));
+            // Matched against the stored labels, so that a token sees the same streams however many tenants it searches.
             let hiding = || hidden.iter().filter(|hidden| hidden.matches(stream)).map(|hidden| hidden.before);
             // What is hidden for good is as if it were not there, whatever its time.
             wanted.then(|| hiding().max().unwrap_or(i64::MIN)).filter(|from| *from < i64::MAX)

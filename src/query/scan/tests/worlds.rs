@@ -110,7 +110,7 @@ pub(super) fn scanned(request: &ShardRequest, view: &View) -> Partial {
 }
 
 pub(super) fn offsets(query: OffsetQuery) -> ShardRequest {
-    ShardRequest { tenant: None, want: Want::Offsets(query), hidden: Vec::new() }
+    ShardRequest { tenant: None, want: Want::Offsets(query), hidden: Vec::new(), tenant_label: false }
 }
 
 pub(super) fn answered(query: Query, worlds: &[World], order: &[usize]) -> Outcome {

@@ -1,0 +1,28 @@
+//! The label `__tenant_id__` and the selectors of tokens.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_selector_hides_the_same_streams_in_a_search_of_several_tenants() {
+    let mut world = World::secure(1);
+    world.start_all().await;
+    for tenant in ["acme", "globex"] {
+        let values = |line: &str| json!([[harness::now().to_string(), format!("{line} of {tenant}")]]);
+        let streams = json!({"streams": [
+            {"stream": {"team": "a"}, "values": values("shown")},
+            {"stream": {"team": "b", "__tenant_id__": "secret"}, "values": values("hidden")},
+        ]});
+        let sender = world.cluster.credentials().unwrap().tenant(tenant).unwrap();
+        assert_eq!(ask(&world, sender, Method::POST, PUSH, &streams.to_string()).await.0, 204);
+    }
+    for (name, select) in [("team", r#"{team="a"}"#), ("stored", r#"{team=~".+", __tenant_id__!="secret"}"#)] {
+        let grant = json!({"name": name, "roles": ["read"], "tenants": ["acme", "globex"], "select": select});
+        let reader = holder(&world, grant).await;
+        for route in ["query_range", "series", "label/__tenant_id__/values"] {
+            let path = format!("/loki/api/v1/{route}?query=%7B__tenant_id__%3D%7E%22.%2B%22%7D");
+            let (_, text) = ask(&world, reader.clone(), Method::GET, &path, "").await;
+            assert!(text.contains("acme") && text.contains("globex"), "{name} {route}: {text}");
+            assert!(!text.contains("hidden") && !text.contains("secret"), "{name} {route}: {text}");
+        }
+    }
+}
