@@ -9,12 +9,18 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
 
 mod harness;
+#[path = "protocols/heartbeat.rs"]
+mod heartbeat;
 #[path = "protocols/losses.rs"]
 mod losses;
 #[path = "protocols/normalization.rs"]
 mod normalization;
 #[path = "protocols/rejections.rs"]
 mod rejections;
+#[path = "protocols/routes.rs"]
+mod routes;
+#[path = "protocols/tenants.rs"]
+mod tenants;
 
 use std::cell::Cell;
 use std::fmt::Write as _;
