@@ -300,6 +300,14 @@ mod tests {
     }
 
     #[test]
+    fn a_request_may_be_cut_if_longer_levels_would_not_fit_one_part() {
+        let sent = streams(&[vec![100; 10]]);
+        let parts = |bytes_max| split(sent.clone(), "fake", Key(1), 1, Strategy::Hash, bytes_max).len();
+        let least = (1..).find(|bytes_max| parts(*bytes_max) == 1).unwrap();
+        assert!(may_be_cut(&sent, least + 39) && !may_be_cut(&sent, least + 40));
+    }
+
+    #[test]
     fn a_record_longer_than_a_part_is_a_part_of_its_own() {
         let parts = split(streams(&[vec![10, 5_000, 10, 10]]), "fake", Key(1), 1, Strategy::Hash, 1_000);
         let lengths = |part: &RequestPart| part.streams.iter().map(|stream| stream.records.len()).sum::<usize>();

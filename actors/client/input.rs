@@ -320,7 +320,7 @@ mod tests {
             r#"{"ts":"2001-09-09T01:46:41.5Z","service":"api","host":"a","level":50,"message":"hi","status":200}"#,
         );
         let labels = vec![("host".into(), "a".into()), ("service_name".into(), "api".into())];
-        let metadata = [("service", "api"), ("level", "50"), ("status", "200"), ("detected_level", "error")];
+        let metadata = [("service", "api"), ("level", "50"), ("status", "200")];
         let metadata = metadata.map(|(name, value)| (name.into(), value.into())).into();
         assert_eq!(got, [Line { labels, timestamp: Some(1_000_000_001_500_000_000), text: "hi".into(), metadata }]);
     }

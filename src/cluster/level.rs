@@ -95,6 +95,14 @@ mod tests {
     }
 
     #[test]
+    fn the_stored_state_of_level_four_is_read() {
+        let stored = include_bytes!("../../tests/golden/cluster-state-6.msgpack");
+        let mut cluster = placed_on(3, 3);
+        apply(&mut cluster, &Command::RaiseLevel { level: Level::TENANT_LABEL });
+        assert_eq!((&stored[..2], Cluster::decode(stored).unwrap()), (&[0x92, 6][..], cluster));
+    }
+
+    #[test]
     fn a_level_that_this_build_does_not_know_stops_it() {
         let mut cluster = placed_on(3, 3);
         let later = Command::RaiseLevel { level: Level(Level::NEWEST.0 + 1) }.encode();

@@ -77,13 +77,16 @@ impl Layout {
         let (mut layout, mut time_rank, mut text_rank) = (Self::default(), u8::MAX, (true, u8::MAX));
         for (at, (name, value)) in document.0.iter().enumerate() {
             match role(name.as_bytes()) {
-                Role::Time(rank) if rank < time_rank => match time_of_value(value.text.as_str(), moment) {
-                    time if time.is_readable() => (layout.time, layout.time_at, time_rank) = (time, Some(at), rank),
+                Role::Time(rank) if rank < time_rank => {
+                    let time = time_of_value(value.text.as_str(), moment);
                     // A small number under `time` is a duration, so nothing is wrong with it.
-                    Time::Absent if name.as_bytes().eq_ignore_ascii_case(b"time") => {}
-                    _ if rank < VAGUE_TIME && layout.time_at.is_none() => layout.time = Time::Invalid,
-                    _ => {}
-                },
+                    let is_duration = || time == Time::Absent && name.as_bytes().eq_ignore_ascii_case(b"time");
+                    if time.is_readable() {
+                        (layout.time, layout.time_at, time_rank) = (time, Some(at), rank);
+                    } else if rank < VAGUE_TIME && layout.time_at.is_none() && !is_duration() {
+                        layout.time = Time::Invalid;
+                    }
+                }
                 // What is called a message is one, whatever its type. An empty text counts only if there is no other.
                 Role::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
                     (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));

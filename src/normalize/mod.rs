@@ -180,10 +180,17 @@ impl Normalizer {
     pub fn normalize(&self, record: &mut RawRecord) {
         self.decide_time(record);
         // `finish` sees only the stored fields, and cannot tell which labels were fields.
-        if record.level.is_none() && (!record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file) {
-            record.level = level::stated(record.members(), record.text.as_bytes());
-        }
+        let may_lose_fields = !record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file;
+        let is_open = record.level.is_none() && may_lose_fields;
+        let stated = is_open.then(|| level::stated(record.members(), record.text.as_bytes())).flatten();
         self.decide_labels(record);
+        let found_later = || {
+            let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+            level::stated(record.fields.iter(), record.text.as_bytes()).or_else(|| level_of_fields(labels))
+        };
+        if stated.is_some() && stated != found_later() {
+            record.level = stated;
+        }
     }
 }
 

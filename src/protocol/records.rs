@@ -45,7 +45,10 @@ pub(super) fn decode(
             }
         }
     }
-    if reader.has_recovered() {
+    // The first release refused such objects, and stored the others of a partial request.
+    let has_non_finite =
+        || ["NaN", "Infinity"].iter().any(|word| memchr::memmem::find(body, word.as_bytes()).is_some());
+    if reader.has_recovered() || has_non_finite() {
         judge.depends_on_version();
     }
     Ok(streams.close(judge))
@@ -93,7 +96,9 @@ fn may_differ_from_first_release(raw: &RawRecord) -> bool {
         matches!(name.as_bytes(), b"service" | b"app" | b"application" | b"app_name")
             && Some(value) == raw.service.as_ref()
     };
-    let is_object =
-        |(name, value): &(Text, Text)| name.as_bytes().starts_with(b"service") && value.as_bytes().starts_with(b"{");
+    let is_object = |(name, value): &(Text, Text)| {
+        value.as_bytes().starts_with(b"{")
+            && ["service", "app"].iter().any(|start| name.as_bytes().starts_with(start.as_bytes()))
+    };
     raw.service.is_some() && !raw.fields.iter().any(names_it) || raw.fields.iter().any(is_object)
 }

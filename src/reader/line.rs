@@ -120,7 +120,7 @@ fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
         return unix_time(value.strip_prefix(b"audit(")?, moment);
     }
     let is_key = matches!(key, b"time" | b"ts" | b"timestamp" | b"t" | b"@timestamp");
-    (is_key && memchr::memchr_iter(b'"', before).count() % 2 == 0).then_some(())?;
+    (is_key && memchr::memchr_iter(b'"', before).count().is_multiple_of(2)).then_some(())?;
     let (value, end) = value.strip_prefix(b"\"").map_or((value, b' '), |value| (value, b'"'));
     let text = std::str::from_utf8(value.split(|byte| *byte == end).next()?).ok()?;
     // FortiOS writes `date=2026-12-21 time=20:00:00`.

@@ -134,13 +134,17 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
     };
     let samples: Vec<_> = (0..EVENTS.len()).map(sample).collect();
     for dialect in Dialect::all() {
-        let body = dialect.encode(&samples);
+        let mut samples = samples.clone();
+        if *dialect == Dialect::Journald {
+            // The journal allows no dots in names.
+            let names = samples.iter_mut().flat_map(|sample| &mut sample.fields).map(|(name, _)| name);
+            names.for_each(|name| *name = name.replace('.', "_").leak());
+        }
         // OTLP over gRPC has the body of OTLP over HTTP, and would be taken for its retry.
-        let body = if *dialect == Dialect::OtlpGrpc {
-            dialect.encode(&samples.iter().rev().cloned().collect::<Vec<_>>())
-        } else {
-            body
-        };
+        if *dialect == Dialect::OtlpGrpc {
+            samples.reverse();
+        }
+        let body = dialect.encode(&samples);
         let found = added_by(&world, async { ports.send(&world.client, *dialect, 1, body).await.unwrap() }).await;
         check(&format!("{dialect:?}"), found, &["index", "tag", "host", "facility", "severity"]);
     }

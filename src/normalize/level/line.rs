@@ -13,13 +13,16 @@ use crate::limits::LEVEL_SCAN_BYTES;
 /// How far into a line a marker can override a default priority.
 const LEADING_BYTES: usize = 64;
 
+/// How many columns may precede a level that is not in upper case.
+const COLUMNS_BEFORE_MAX: usize = 3;
+
 /// The starts of level words and keys. Up to 64 case-sensitive patterns are searched with vector instructions.
 #[rustfmt::skip]
-const PATTERNS: [&str; 55] = [
+const PATTERNS: [&str; 56] = [
     "level", "Level", "LEVEL", "lvl", "LVL", "sever", "Sever", "SEVER",
     "trace", "Trace", "TRACE", "TRC", "trce", "verbose", "Verbose", "VERBOSE", "VRB", "FINE",
     "debug", "Debug", "DEBUG", "DBG", "dbug", "DBUG",
-    "info", "Info", "INF", "notice", "Notice", "NOTICE", "Note]", "LOG:",
+    "info", "Info", "INF", "notice", "Notice", "NOTICE", "Note]", "LOG:", "LOG,",
     "warn", "Warn", "WARN", "WRN",
     "err", "Error", "ERR", "EROR", "fail:",
     "crit", "Crit", "CRIT", "alert", "ALERT",
@@ -66,7 +69,7 @@ fn first_marker(line: &[u8]) -> Option<Marker> {
     for found in AUTOMATON.find_iter(line) {
         let (before, rest) = line.split_at(found.start());
         let (word, after) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count());
-        let marker = of_key(before, word, after).map(Marker::Certain);
+        let marker = of_key(before, word, after);
         match marker.or_else(|| of_word(without_colors_at_end(before), word, without_colors_at_start(after))) {
             Some(Marker::Certain(level)) => return Some(Marker::Certain(level)),
             marker @ Some(Marker::Likely(_)) => likely = likely.or(marker),
@@ -76,7 +79,7 @@ fn first_marker(line: &[u8]) -> Option<Marker> {
     likely
 }
 
-/// Markers that can only start a line: klog's letter, a syslog priority, and the first line of an uncaught exception.
+/// Markers that can only start a line: klog's letter, a syslog priority, Redis's sign, and the first line of an uncaught exception.
 fn of_prefix(line: &[u8]) -> Option<Level> {
     let starts_with = |start: &str| line.starts_with(start.as_bytes());
     match line {
@@ -89,6 +92,7 @@ fn of_prefix(line: &[u8]) -> Option<Level> {
             let priority: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
             Level::of_number((priority & 7).into()).filter(|_| priority < 192)
         }
+        [b'1'..=b'9', ..] => of_redis(line),
         [b'T' | b'E' | b'U', ..] => {
             let starts = ["Traceback (most recent call last)", "Exception in thread \"", "Unhandled exception"];
             starts.into_iter().any(starts_with).then_some(Level::Error)
@@ -97,8 +101,20 @@ fn of_prefix(line: &[u8]) -> Option<Level> {
     }
 }
 
+/// `812:M 21 Dec 2026 20:00:00.000 # text`
+fn of_redis(line: &[u8]) -> Option<Level> {
+    let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let [b':', b'M' | b'S' | b'C' | b'X', b' ', rest @ ..] = &line[digits..] else { return None };
+    match rest.split(|byte| *byte == b' ').nth(4)? {
+        b"." | b"-" => Some(Level::Debug),
+        b"*" => Some(Level::Info),
+        b"#" => Some(Level::Warn),
+        _ => None,
+    }
+}
+
 /// `level=warn`, `"severity": "WARN"`, `"logLevel":40`.
-fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Level> {
+fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
     let keys = ["level", "lvl", "severity", "levelname", "severitytext", "leveldisplayname"];
     keys.iter().find(|known| key.eq_ignore_ascii_case(known.as_bytes()))?;
     let before = ["log", "Log", "log_", "log.", "@"]
@@ -114,9 +130,18 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Level> {
     let (rest, _) = without_quote(without_colors_at_start(rest).trim_ascii_start());
     let value = &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()];
     // In text a number is some other level, and in a Windows event it has another scale.
-    let is_number_known = is_quoted && key != b"Level";
+    let is_inner = memchr::memchr_iter(b'{', before).count() > memchr::memchr_iter(b'}', before).count() + 1;
+    let is_number_known = is_quoted && key != b"Level" && !is_inner;
     let number = || Level::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
-    Level::of_word(value).or_else(number)
+    let level = Level::of_word(value).or_else(number)?;
+    // A key within a message or an inner object gives way to the line's own.
+    let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
+    Some(if is_inner || is_in_message { Marker::Likely(level) } else { Marker::Certain(level) })
+}
+
+/// Whether a text ends within a quoted string.
+fn is_in_quotes(text: &[u8]) -> bool {
+    memchr::memchr_iter(b'"', text).filter(|at| !text[..*at].ends_with(b"\\")).count() % 2 == 1
 }
 
 fn without_quote(text: &[u8]) -> (&[u8], bool) {
@@ -153,10 +178,12 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
         || matches!(before, [b'"'] | [.., b',' | b';'] | [.., b',' | b';', b'"'])
             && matches!(after, [b',' | b';', ..] | [b'"', b',' | b';', ..]);
     let is_upper_case = word.iter().all(u8::is_ascii_uppercase);
-    let is_quoted = || memchr::memchr_iter(b'"', before).count() % 2 == 1;
+    let is_quoted = || is_in_quotes(before);
     let is_after_header = || ends_header(before) || before.ends_with(b"\"") && is_quoted();
     let is_label = after.starts_with(b":") || word.eq_ignore_ascii_case(b"fatal") && after.starts_with(b" error:");
-    if is_column && !before.starts_with(b"{") {
+    // A later column, such as the result `Error` of a CDN, describes something else.
+    let is_early = || before.iter().filter(|byte| b"\t,;".contains(byte)).count() <= COLUMNS_BEFORE_MAX;
+    if is_column && !before.starts_with(b"{") && (is_upper_case || is_early()) {
         return Some(Marker::Certain(level));
     }
     if is_enclosed || is_label && is_after_header() || is_upper_case && !follows_prose(before) {
@@ -223,6 +250,8 @@ mod tests {
             ("{\"Level\":4,\"LevelDisplayName\":\"Information\"}", Level::Info),
             ("{\"log\":\"{\\\"level\\\":\\\"warn\\\"}\"}", Level::Warn),
             ("ts=1 msg=\"[ERROR] x\" level=warn", Level::Warn),
+            ("msg=\"it said level=debug\" level=error", Level::Error),
+            ("{\"user\":{\"level\":3,\"severity\":\"debug\"},\"level\":\"warn\"}", Level::Warn),
             ("ts=1 lvl=dbug msg=x", Level::Debug),
             ("err: no disk, err no", Level::Error),
             ("\u{1b}[2m2026-12-21T20:00:00Z\u{1b}[0m \u{1b}[1;31mERROR\u{1b}[0m x", Level::Error),

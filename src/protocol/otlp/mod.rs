@@ -98,8 +98,13 @@ impl Log {
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
         found.field("severity_text", self.severity_text);
         found.field("severity_number", number(self.severity_number));
-        found.level =
-            level_of_fields(found.fields[attributes..].iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+        let level = |fields: &[(Text, Text)]| {
+            level_of_fields(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())))
+        };
+        // The severity also wins over an attribute that states a level.
+        let (others, severity) = found.fields.split_at(attributes);
+        let is_contested = !severity.is_empty() && (!found.in_text.is_empty() || level(others).is_some());
+        found.level = is_contested.then(|| level(severity)).flatten();
         found.field("trace_id", id(self.trace));
         found.field("span_id", id(self.span));
         found.field("flags", number(self.flags));

@@ -50,6 +50,24 @@ fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() 
 }
 
 #[test]
+fn a_request_keeps_its_key_from_the_first_release_only_if_its_parts_are_the_same() {
+    let has_new_key = |kind, body: &str| decode(kind, body).unwrap().decisions != 0;
+    let record = |members: &str| has_new_key(BodyKind::Json, &format!(r#"{{"ts":1,"msg":"x",{members}}}"#));
+    assert!(!record(r#""app":"a","level":"warn","ids":[1]"#));
+    for members in [r#""host":"h""#, r#""user":{"id":7},"service":{"name":"a"}"#, r#""a.b":1,"a_b":2"#, r#""n":NaN"#] {
+        assert!(record(members), "{members}");
+    }
+    let push = |label: &str, fields: &str| {
+        let stream = format!(r#"{{"stream":{{"{label}":"a"}},"values":[["{NOW}","x",{{{fields}}}]]}}"#);
+        has_new_key(BodyKind::LokiJson, &format!(r#"{{"streams":[{stream}]}}"#))
+    };
+    assert_eq!(
+        [push("app", ""), push("k8s_container_name", ""), push("app", r#""a.b":"1","a_b":"2""#)],
+        [false, true, true]
+    );
+}
+
+#[test]
 fn documents_before_and_behind_an_odd_item_are_taken_once() {
     for body in [r#"[{"message":"a"}, 7, {"message":"b"}]"#, r#"{"message":"a"} 7 {"message":"b"}"#] {
         let intake = decode(BodyKind::Datadog, body).unwrap();
