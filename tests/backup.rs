@@ -130,7 +130,8 @@ async fn a_backup_under_load_is_whole_incremental_and_restored_once_into_one_nod
     let produced = producers.stop().await;
     let third = done(&["backup", "run", &url, "--node", &world.url(1)], &[]).await;
     assert_eq!(uploaded_and_reused(&third).1, uploaded + reused, "{third}");
-    let idle = done(&["backup", "run", &url, "--node", &node], &[]).await;
+    let closed = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+    let idle = done(&["backup", "run", &url, "--node", &closed, "--node", &node], &[]).await;
     assert_eq!(uploaded_and_reused(&idle).0, 0, "nothing was stored since: {idle}");
 
     let listed = done(&["backup", "list", &url, "--json"], &[]).await;

@@ -22,7 +22,7 @@ use millpond_actors::moment;
 
 use super::admin::{fitting, table};
 use super::screen::Screen;
-use super::{NodesArgs, ask, counted, human_bytes, silence, unanswered};
+use super::{NodesArgs, counted, first_answer, human_bytes, silence, unanswered};
 
 /// How often a node is asked how far its backup is.
 const ASK_EVERY: Duration = Duration::from_millis(200);
@@ -108,9 +108,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 
 async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
     let client = nodes.client(ASK)?;
-    let node = nodes.urls().into_iter().next().context("no node was named")?;
+    let (node, report) = first_answer(nodes, "/api/v1/backup").await?;
     let asked = format!("{node}/api/v1/backup");
-    let report: BackupReport = ask(&nodes.others(vec![node.clone()]), "/api/v1/backup").await?;
+    let report: BackupReport = serde_json::from_slice(&report).context("not the answer expected")?;
     let url = match url {
         Some(url) => url.to_string(),
         None => report.schedule.context("the cluster has no schedule of backups: say where to put this one")?,

@@ -135,12 +135,17 @@ pub(crate) async fn ask<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> a
 
 /// Asks the nodes in turn until one answers. A refusal is final, except for 503: that node may be cut off, or know no tokens yet.
 pub(crate) async fn fetch(nodes: &NodesArgs, path: &str) -> anyhow::Result<Bytes> {
+    Ok(first_answer(nodes, path).await?.1)
+}
+
+/// Like [`fetch`], and also returns the node that answered.
+pub(crate) async fn first_answer(nodes: &NodesArgs, path: &str) -> anyhow::Result<(String, Bytes)> {
     let client = nodes.client(ASK_PATIENCE)?;
     let (mut silent, mut unavailable) = (Vec::new(), None);
     for node in nodes.urls() {
         let url = format!("{node}{path}");
         match client.get(&url).await {
-            Ok(answer) if answer.status.is_success() => return Ok(answer.body),
+            Ok(answer) if answer.status.is_success() => return Ok((node, answer.body)),
             Ok(answer) => {
                 let refusal = anyhow::anyhow!("{url}: {}: {}", answer.status, answer.text());
                 if answer.status != StatusCode::SERVICE_UNAVAILABLE {

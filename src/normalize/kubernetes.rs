@@ -59,17 +59,18 @@ pub(crate) fn stable_tag<'t>(tag: &'t str, container_id: Option<&str>) -> &'t st
 
 impl Pod {
     pub(super) fn of_fields(record: &RawRecord) -> Option<Self> {
-        let mut pod = Self::default();
-        let all = record.labels.iter().chain(record.members());
-        for (name, value) in all.filter(|(name, value)| name.as_bytes().starts_with(b"k") && fits_a_label(value)) {
-            let Self { namespace, name: pod_name, container, node } = &mut pod;
-            let slots = [(&NAMESPACE[..], namespace), (&POD, pod_name), (&CONTAINER, container), (&NODE, node)];
-            if let Some((_, slot)) =
-                slots.into_iter().find(|(known, _)| known.iter().any(|known| is_named(name, known)))
-            {
-                slot.get_or_insert_with(|| value.clone());
-            }
-        }
+        // An application can log such names too, so the order decides: a label of the resource, then the first name of each list. An
+        // agent adds its metadata after the application's, so among equal names the last wins.
+        let candidates: Vec<_> =
+            record.members().filter(|(name, value)| name.as_bytes().starts_with(b"k") && fits_a_label(value)).collect();
+        let find = |known: &[&str]| {
+            let of_label = record.labels.iter().find(|(name, _)| known.iter().any(|known| is_named(name, known)));
+            let of_field =
+                || known.iter().find_map(|known| candidates.iter().rfind(|(name, _)| is_named(name, known)).copied());
+            of_label.or_else(of_field).map(|(_, value)| value.clone())
+        };
+        let pod =
+            Self { namespace: find(&NAMESPACE), name: find(&POD), container: find(&CONTAINER), node: find(&NODE) };
         let any = |names: &[&str]| names.iter().find_map(|name| record.get(name)).cloned();
         if pod.namespace.is_none() && pod.container.is_none() {
             let of_path = PATH.iter().find_map(|name| Self::of_path(record.get(name)?));

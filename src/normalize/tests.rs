@@ -76,6 +76,12 @@ fn a_pod_is_named_by_its_container_unless_the_record_names_a_service() {
     assert_eq!((record.service, shown(&record.labels).as_str()), (Some("web".into()), "namespace=prod container=web"));
     assert!(shown(&record.fields).starts_with("pod_extracted=other") && shown(&record.fields).ends_with(" pod=shop-1"));
     assert_eq!(normalized(&format!(r#"{{"msg":"x","app":"shop",{pod}}}"#)).service, Some("shop".into()));
+    for own in ["k8s.namespace.name", "kubernetes_namespace_name", "kubernetes.namespace"] {
+        assert!(
+            shown(&normalized(&format!(r#"{{"msg":"x","{own}":"own",{pod}}}"#)).labels).starts_with("namespace=prod"),
+            "{own}"
+        );
+    }
     assert_eq!(shown(&normalized(r#"{"msg":"x","namespace":"prod","pod":"shop-1"}"#).labels), "");
 }
 

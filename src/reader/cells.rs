@@ -47,6 +47,19 @@ pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
     cells
 }
 
+/// Reads the next line of a row that is within a quoted cell. Returns how many cells end in it and whether another stays open, or
+/// `None` if its first quote cannot be the end of a cell.
+pub(super) fn continue_row(line: &Text, separator: char) -> Option<(usize, bool)> {
+    let text = line.as_str();
+    let Some(length) = quoted_length(text) else { return Some((0, true)) };
+    let after = text[length + 1..].trim_start_matches(' ');
+    if after.is_empty() {
+        return Some((1, false));
+    }
+    let rest = split(&within(line.buffer(), after.strip_prefix(separator)?), separator, true);
+    Some((1 + rest.values.len(), rest.is_open))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

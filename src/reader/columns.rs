@@ -77,9 +77,14 @@ impl Columns {
         known().any(is_time_name) || known().count() >= 2
     }
 
-    /// Whether a row has a cell for each column. Event Viewer adds the message without naming its column.
+    /// Event Viewer adds the message without naming its column.
+    pub(super) fn cells_max(&self) -> usize {
+        self.names.len() + 1
+    }
+
+    /// Whether a row has a cell for each column.
     pub(super) fn is_complete(&self, cells: &[Text]) -> bool {
-        (self.names.len()..=self.names.len() + 1).contains(&cells.len())
+        (self.names.len()..=self.cells_max()).contains(&cells.len())
     }
 
     /// Whether the first row shows that the line before it is a header.
@@ -125,7 +130,7 @@ impl Columns {
         let time = match self.time {
             Some(column) => self.read_time(column, &cells, moment),
             None if self.names.iter().any(|name| matches!(role(name.as_bytes()), Role::Time(_))) => Time::Invalid,
-            None => Time::Absent,
+            None => super::line::search(row.as_bytes(), moment).unwrap_or_default(),
         };
         let name = |at: usize| {
             self.names

@@ -123,9 +123,16 @@ fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
     (is_key && memchr::memchr_iter(b'"', before).count().is_multiple_of(2)).then_some(())?;
     let (value, end) = value.strip_prefix(b"\"").map_or((value, b' '), |value| (value, b'"'));
     let text = std::str::from_utf8(value.split(|byte| *byte == end).next()?).ok()?;
-    // FortiOS writes `date=2026-12-21 time=20:00:00`.
+    // FortiOS writes `date=2026-12-21 time=20:00:00 .. tz="+0100"`.
     let date = words.next().and_then(|word| std::str::from_utf8(word.strip_prefix(b"date=")?).ok());
-    let time = date.map_or_else(|| time_of_value(text, moment), |date| moment.parse(&format!("{date} {text}")));
+    let zone = || {
+        let zone = &value[memchr::memmem::find(value, b" tz=\"")? + 5..];
+        std::str::from_utf8(zone.split(|byte| *byte == b'"').next()?).ok()
+    };
+    let time = date.map_or_else(
+        || time_of_value(text, moment),
+        |date| moment.parse(&format!("{date} {text} {}", zone().unwrap_or_default())),
+    );
     time.is_readable().then_some(time).or_else(|| at_start(value, moment))
 }
 

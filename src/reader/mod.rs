@@ -155,16 +155,17 @@ impl Reader {
         let mut reader = Self::new(manner, moment);
         if manner != Manner::Text {
             reader.splitter.unwraps = true;
+            let may_be_table = options.is_table || !matches!(options.multiline, Multiline::Start(_));
+            reader.table = (manner == Manner::Any && may_be_table).then(|| Table::new(options.is_table));
             reader.joiner = Joiner::new(options.multiline);
-            reader.table = (manner == Manner::Any).then(|| Table::new(options.is_table));
         }
         reader
     }
 
-    /// Makes a new reader start in the middle of a file. `earlier` has read the start of that file, where a table has its header.
-    pub fn resume_after(&mut self, mut earlier: Self) {
+    /// Makes a new reader go on in a file, in its middle or after it was truncated. `earlier` has read the header, if it is a table.
+    pub fn resume_after(&mut self, mut earlier: Self, is_truncated: bool) {
         while earlier.next_entry().is_some() {}
-        self.table = earlier.table.map(Table::resumed);
+        self.table = earlier.table.map(|table| table.resumed(is_truncated));
     }
 
     /// Reads a whole text only to add what its dates say about their order.

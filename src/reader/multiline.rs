@@ -11,6 +11,7 @@ use regex_automata::meta::Regex;
 use super::Entry;
 use super::trace::{self, Shape};
 use crate::limits::LINE_BYTES_MAX;
+use crate::normalize::{Level, level_of_line};
 use crate::record::Text;
 
 /// The most lines between the start of a trace and its first frame.
@@ -89,6 +90,8 @@ pub(super) struct Joiner {
     last_line: usize,
     state: State,
     candidates: Vec<Line>,
+    /// Whether the candidates are a message of several lines, which any line without a marker continues.
+    is_in_message: bool,
     /// Lines of the other output, which wait for the end of a trace.
     deferred: Vec<Line>,
 }
@@ -98,7 +101,7 @@ type Out = VecDeque<Result<Entry, super::Refused>>;
 impl Joiner {
     pub(super) fn new(mode: Multiline) -> Self {
         let (first, joined, last_line, state, candidates, deferred) = Default::default();
-        Self { mode, first, joined, last_line, state, candidates, deferred }
+        Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
     }
 
     /// The number of the first line that is held back.
@@ -155,6 +158,10 @@ impl Joiner {
             }
             (State::PythonFrames, Shape::Header | Shape::Other) => self.append(line, State::PythonEnd, out),
             (State::PythonFrames | State::PythonEnd, Shape::Chained) => self.confirm(line, State::PythonChained, out),
+            // Where records start with a timestamp, the rest of a long exception message cannot be one.
+            (State::PythonEnd, Shape::Header | Shape::Indented | Shape::Other) if self.is_timed() => {
+                self.confirm(line, State::PythonEnd, out);
+            }
             (State::PythonChained, Shape::Traceback) => self.confirm(line, State::PythonFrames, out),
             (State::Go, _) if shape == Shape::Goroutine || trace::is_of_go(bytes) => self.confirm(line, State::Go, out),
             (State::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
@@ -167,7 +174,10 @@ impl Joiner {
             (_, Shape::Cause) => self.start_trace(line, State::Cause, out),
             (_, Shape::Traceback | Shape::Goroutine) => {
                 let state = if shape == Shape::Traceback { State::PythonFrames } else { State::Go };
-                if self.state == State::Plain && self.has_only_blank_candidates() && self.is_announced() {
+                let is_of_thread =
+                    self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
+                let is_near = self.is_timed() || self.has_only_blank_candidates();
+                if is_of_thread || self.state == State::Plain && is_near && self.is_announced() {
                     self.confirm(line, state, out);
                 } else {
                     self.begin(line, state, out);
@@ -184,22 +194,28 @@ impl Joiner {
         self.candidates.iter().all(|line| line.bytes().trim_ascii().is_empty())
     }
 
+    fn is_timed(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| first.is_timed)
+    }
+
     fn is_announced(&self) -> bool {
         self.first.as_ref().is_some_and(|first| trace::announces_a_trace(first.bytes(), first.is_timed))
     }
 
     /// Holds a line back if a frame could still make it part of a trace.
     fn push_candidate(&mut self, line: Line, shape: Shape, out: &mut Out) {
-        let is_start = |line: &Line| matches!(Shape::of(line.bytes()), Shape::Header | Shape::Uncaught);
-        let is_message = self.state == State::Cause || self.candidates.iter().any(is_start);
-        let may_join = is_message || matches!(shape, Shape::Header | Shape::Indented | Shape::Blank);
         if shape == Shape::Uncaught {
             self.flush(out);
-            self.candidates.push(line);
-        } else if may_join
-            && self.candidates.len() < CANDIDATES_MAX
-            && (self.first.is_some() || is_message || shape == Shape::Header)
-        {
+        } else if self.candidates.is_empty() {
+            let is_of_log_line = self.state == State::Plain && self.is_timed() && self.is_announced();
+            self.is_in_message = is_of_log_line || matches!(self.state, State::Cause | State::PythonEnd);
+        }
+        let is_start = matches!(shape, Shape::Header | Shape::Uncaught);
+        let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == Level::Unknown;
+        let may_join = shape != Shape::Other || self.is_in_message && is_unmarked();
+        let is_open = is_start || self.first_line().is_some();
+        if may_join && is_open && self.candidates.len() < CANDIDATES_MAX {
+            self.is_in_message |= is_start;
             self.candidates.push(line);
         } else {
             self.begin(line, State::Plain, out);
@@ -213,7 +229,7 @@ impl Joiner {
         let header = uncaught.or_else(|| shapes.iter().rposition(|shape| *shape == Shape::Header));
         let is_only_header = shapes.iter().filter(|shape| **shape == Shape::Header).count() == 1;
         let continues = match self.state {
-            State::Plain => is_only_header && self.is_announced(),
+            State::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
             // zap writes each function on a line of its own, before its file.
             State::Frames => {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
@@ -236,12 +252,13 @@ impl Joiner {
         }
     }
 
-    fn append(&mut self, line: Line, state: State, out: &mut Out) {
+    fn append(&mut self, mut line: Line, state: State, out: &mut Out) {
         let Some(first) = &self.first else { return self.begin(line, state, out) };
         // The splitter skips blank lines, but a container's blank line has a prefix and arrives.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
         let breaks = 1 + skipped.min(BLANK_LINES_MAX);
         if self.joined.len().max(first.bytes().len()) + breaks + line.bytes().len() > LINE_BYTES_MAX {
+            line.entry.record.level = first.entry.record.level.or(Some(self.level_of(first)));
             return self.begin(line, state, out);
         }
         if self.joined.is_empty() {
@@ -257,13 +274,22 @@ impl Joiner {
         (self.last_line, self.state, self.first) = (line.entry.line, state, Some(line));
     }
 
+    /// The level of a record that starts with this line. A trace without a marker is an error.
+    fn level_of(&self, first: &Line) -> Level {
+        let level = level_of_line(first.bytes());
+        if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
+    }
+
     /// Emits the open record, and each candidate as a record of its own.
     fn end_record(&mut self, out: &mut Out) {
-        if let Some(Line { mut entry, .. }) = self.first.take() {
+        if let Some(mut first) = self.first.take() {
             if !self.joined.is_empty() {
-                entry.record.text = std::mem::take(&mut self.joined).into();
+                if first.entry.record.level.is_none() {
+                    first.entry.record.level = Some(self.level_of(&first)).filter(|level| *level != Level::Unknown);
+                }
+                first.entry.record.text = std::mem::take(&mut self.joined).into();
             }
-            out.push_back(Ok(entry));
+            out.push_back(Ok(first.entry));
         }
         self.state = State::Plain;
         if !self.candidates.is_empty() {

@@ -1,12 +1,13 @@
 //! Tables: CSV and TSV files with a header, and W3C logs with a `#Fields` line. The row stays the line, and its columns become fields.
 //!
 //! The header is the only line that does not become a record, so it counts only once the row after it confirms it. Lines before it, such
-//! as a title, are ordinary text.
+//! as a title, are ordinary text. If neither the file's name nor the names of the columns suggest a table, only the first line can be
+//! the header, and it is stored as well.
 
 use std::collections::VecDeque;
 
 use super::Entry;
-use super::cells::{Cells, split};
+use super::cells::{Cells, continue_row, split};
 use super::columns::Columns;
 use crate::limits::LINE_BYTES_MAX;
 use crate::record::Text;
@@ -14,8 +15,6 @@ use crate::time::Moment;
 
 /// How far into a file its header may be.
 const HEADER_WITHIN_LINES: usize = 16;
-/// The most lines in one row. Beyond that, its quote is taken for a stray one.
-const ROW_LINES_MAX: usize = 1_000;
 
 /// A line and its number.
 type Line = (usize, Text);
@@ -41,12 +40,14 @@ pub(super) struct Table {
     is_local: bool,
     /// The lines of a row whose last quote is open.
     open: Vec<Line>,
+    /// Their bytes, and the cells that have ended in them.
+    open_size: (usize, usize),
 }
 
 impl Table {
     pub(super) fn new(is_expected: bool) -> Self {
-        let (columns, header, is_confirmed, is_local, open) = Default::default();
-        Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open }
+        let (columns, header, is_confirmed, is_local, open, open_size) = Default::default();
+        Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open, open_size }
     }
 
     /// Whether a line that starts like this must go through [`Table::push`].
@@ -59,14 +60,27 @@ impl Table {
         self.header.as_ref().filter(|_| !self.is_confirmed).or(self.open.first()).map(|(number, _)| *number)
     }
 
-    /// The same table for a reader that starts in the middle of the file.
-    pub(super) fn resumed(self) -> Self {
-        let columns = self.columns.filter(|columns| self.is_confirmed || columns.has_known_names());
-        Self { lines_left: 0, header: None, is_confirmed: true, open: Vec::new(), columns, ..self }
+    /// The same table for a reader that goes on in the file. At the start of a truncated file, a new header may come.
+    pub(super) fn resumed(self, is_at_start: bool) -> Self {
+        let Some(columns) = self.columns.filter(|columns| self.is_confirmed || columns.has_known_names()) else {
+            return Self {
+                lines_left: if is_at_start { HEADER_WITHIN_LINES } else { 0 },
+                ..Self::new(self.is_expected)
+            };
+        };
+        Self {
+            lines_left: 2 * usize::from(is_at_start),
+            is_confirmed: true,
+            open: Vec::new(),
+            columns: Some(columns),
+            ..self
+        }
     }
 
     pub(super) fn push(&mut self, line: Line, moment: &Moment, out: &mut Vec<Output>) {
-        self.lines_left = self.lines_left.saturating_sub(1);
+        // A title does not start with a timestamp, so such a line shows that this is an ordinary log.
+        let is_log = self.columns.is_none() && !self.is_expected && moment.parse_start(line.1.as_bytes()).is_some();
+        self.lines_left = if is_log { 0 } else { self.lines_left.saturating_sub(1) };
         self.take_all(VecDeque::from([line]), moment, out);
     }
 
@@ -90,14 +104,27 @@ impl Table {
                 out.push(Output::Other(line.0, line.1));
                 continue;
             };
-            let may_close = self.open.is_empty() || line.1.as_bytes().contains(&b'"');
+            if self.open.is_empty() {
+                let cells = split(&line.1, columns.separator, columns.is_quoted);
+                self.open_size = (line.1.len(), cells.values.len());
+                self.open.push(line);
+                if !cells.is_open {
+                    self.end_row(Some(cells), moment, &mut lines, out);
+                }
+                continue;
+            }
+            // Each line is read once, and a stray quote shows at the next quote at the latest. So the cost stays linear.
+            let (continued, (bytes, cells)) = (continue_row(&line.1, columns.separator), &mut self.open_size);
+            *bytes += line.1.len() + line.0.saturating_sub(self.open.last().map_or(0, |(number, _)| *number));
+            *cells += continued.map_or(0, |(ended, _)| ended);
             self.open.push(line);
-            let cells = may_close
-                .then(|| split(&join(&self.open), columns.separator, columns.is_quoted))
-                .filter(|cells| !cells.is_open);
-            let is_too_long = || self.open.iter().map(|(_, text)| text.len() + 1).sum::<usize>() > LINE_BYTES_MAX;
-            if cells.is_some() || self.open.len() >= ROW_LINES_MAX || is_too_long() {
-                self.end_row(cells, moment, &mut lines, out);
+            match continued.filter(|_| *bytes <= LINE_BYTES_MAX && *cells <= columns.cells_max()) {
+                Some((_, true)) => {}
+                Some((_, false)) => {
+                    let cells = split(&join(&self.open), columns.separator, true);
+                    self.end_row(Some(cells), moment, &mut lines, out);
+                }
+                None => self.end_row(None, moment, &mut lines, out),
             }
         }
     }
@@ -124,10 +151,14 @@ impl Table {
         }
         // Rows of `name,value` above the real header look like a table too.
         let may_replace = self.lines_left > 0 && !self.columns.as_ref().is_some_and(Columns::has_known_names);
+        let may_replace = may_replace || self.lines_left > 0 && number == 1;
         let columns = may_replace.then(|| Columns::of_header(&text, self.is_expected)).flatten();
-        let Some(columns) = columns.filter(|columns| self.columns.is_none() || columns.has_known_names()) else {
+        let may_be_unknown = self.columns.is_none() && (self.is_expected || number == 1);
+        let Some(columns) = columns.filter(|columns| may_be_unknown || columns.has_known_names()) else {
             return Some((number, text));
         };
+        // A header from before the file was truncated is not a line of it.
+        self.header.take_if(|_| number == 1);
         self.drop_header(out);
         (self.columns, self.header) = (Some(columns), Some((number, text)));
         None
@@ -152,7 +183,9 @@ impl Table {
             self.drop_header(out);
             return lines.into_iter().rev().for_each(|line| again.push_front(line));
         }
-        self.is_confirmed = true;
+        if !std::mem::replace(&mut self.is_confirmed, true) && !self.is_expected && !columns.has_known_names() {
+            out.extend(self.header.take().map(|(number, text)| Output::Other(number, text)));
+        }
         let (line, text) = (lines[0].0, join(&lines));
         out.push(match columns.record(&text, cells.values, moment) {
             Some(record) => Output::Row(Entry { line, record }),
@@ -169,7 +202,7 @@ fn join(lines: &[Line]) -> Text {
     }
     let (mut joined, mut last) = (text.as_str().to_owned(), *first);
     for (number, text) in rest {
-        joined.extend(std::iter::repeat_n('\n', number.saturating_sub(last).clamp(1, ROW_LINES_MAX)));
+        joined.extend(std::iter::repeat_n('\n', number.saturating_sub(last).clamp(1, LINE_BYTES_MAX)));
         joined.push_str(text.as_str());
         last = *number;
     }

@@ -113,6 +113,7 @@ fn lines_have_the_time_that_they_begin_with() {
         ("E1221 20:00:00.000001       7 main.go:12] x", Some(1_000)),
         ("level=info ts=2026-12-21T20:00:00Z msg=x", Some(0)),
         ("date=2026-12-21 time=20:00:00 devname=fw", Some(0)),
+        ("date=2026-12-22 time=01:00:00 devname=fw tz=\"+0500\"", Some(0)),
         ("INFO 2026-12-21 20:00:00,000 started", Some(0)),
         ("https 2026-12-21T20:00:00Z app/shop", Some(0)),
         ("type=LOGIN msg=audit(1797883200.000:42): pid=1", Some(0)),
@@ -239,9 +240,26 @@ fn a_trace_joins_the_line_that_announces_it_and_no_routine_line() {
     let java = "java.io.IOException: no disk\nsecond line\n\tat a.B.c(B.java:1)\nCaused by: a.Bad: x\nmore\n\tat d.E.f(E.java:2)\n\t... 3 more";
     let python = "Traceback (most recent call last):\n  File \"a.py\", line 7\n    f()\nKeyError: 'x'";
     for trace in [java, python] {
-        stay_apart(&[&format!("2026-12-21 20:00:00 ERROR failed\n{trace}"), "next", "  indented"]);
+        stay_apart(&[
+            &format!("2026-12-21 20:00:00 ERROR failed: SELECT 1\nFROM t\n{trace}"),
+            "2026-12-21 20:00:01 next",
+            "  indented",
+        ]);
         stay_apart(&["2026-12-21 20:00:00 INFO started", trace, trace]);
     }
+    let chained = format!(
+        "{python}\nits second line\n\nDuring handling of the above exception, another exception occurred:\n\n{python}"
+    );
+    stay_apart(&[&format!("Exception in thread Thread-1:\n{chained}"), "next"]);
+    stay_apart(&[
+        &format!("2026-12-21 20:00:00 ERROR x\n{python}\n  field required\na note"),
+        "2026-12-21 20:00:01 next",
+    ]);
+    stay_apart(&["2026-12-21 20:00:00 ERROR x", "INFO started", python]);
+    assert_eq!(
+        entries("/a.js:1\nnull.x\n\nTypeError: x\n    at /a.js:1:6")[0].record.level,
+        Some(crate::normalize::Level::Error)
+    );
     stay_apart(&["Error: one\n    at f (/a.js:1:2)", "TypeError: two\n    at /a.js:3:4 {\n  code: 'X'\n}", "done"]);
     stay_apart(&[
         "ERROR x",
@@ -309,6 +327,13 @@ fn a_row_stays_the_line_and_its_columns_become_fields() {
 fn text_with_separators_is_no_table_and_a_stray_quote_costs_no_row() {
     stay_apart(&["starting, please wait, thanks", "loaded, 12, files"]);
     stay_apart(&["INFO\tmain\tstarted", "INFO\tdb\t42"]);
+    stay_apart(&[
+        "2026-12-20 10:00:00 INFO users",
+        "time,bob,carol",
+        "2026-12-20 10:00:05 ERROR failed, retry 1, later",
+    ]);
+    stay_apart(&["alice,bob,carol", "dave,erin,frank", "1,2,3"]);
+    stay_apart(&["alice,bob,carol", "1,2,3"]);
     stay_apart(&["alice,login,ok", "bob,login,42"]);
     let rows = ["1,\"open,x", "2,b,y", "3,\"c\",z"];
     assert_eq!(
@@ -318,11 +343,33 @@ fn text_with_separators_is_no_table_and_a_stray_quote_costs_no_row() {
 }
 
 #[test]
+fn many_stray_quotes_and_a_cell_of_many_lines_keep_their_rows() {
+    let cell = format!("INFO,\"{}y\"", "x\n".repeat(5_000));
+    for row in ["INFO,\"cut", "INFO,x\",\"7", &cell] {
+        let rows = vec![format!("2026-12-20 10:00:00,{row}"); 200_000 / row.len().max(20)];
+        let found = entries(format!("time,level,message\n{}", rows.join("\n")));
+        assert!(found.iter().map(|entry| entry.record.text.as_str()).eq(rows.iter()), "{row:.20}");
+    }
+}
+
+#[test]
+fn a_truncated_table_keeps_its_columns_unless_it_has_a_new_header() {
+    for (header, name) in [("", "user"), ("time,user\n", "user"), ("time,name\n", "name")] {
+        let new = || Reader::of_file(Manner::Any, moment(), FileOptions::default());
+        let (mut earlier, mut reader) = (new(), new());
+        earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n".into());
+        reader.resume_after(earlier, true);
+        let found = read_with(reader, format!("{header}2026-12-21T20:00:01Z,b\n").as_bytes(), 99);
+        assert_eq!((found.len(), &found[0].as_ref().unwrap().record.fields[1]), (1, &(name.into(), "b".into())));
+    }
+}
+
+#[test]
 fn a_reader_that_resumes_within_a_table_knows_its_columns() {
     let new = || Reader::of_file(Manner::Any, moment(), FileOptions::default());
     let (mut earlier, mut reader) = (new(), new());
     earlier.feed("time,user\n2026-12-21T20:00:00Z,a\n2026-12".into());
-    reader.resume_after(earlier);
+    reader.resume_after(earlier, false);
     let found = read_with(reader, b"2026-12-21T20:00:01Z,b\n", 99);
     assert_eq!(found[0].as_ref().unwrap().record.fields[1], ("user".into(), "b".into()));
 }

@@ -93,7 +93,7 @@ impl Shape {
             Self::Frame
         } else if starts_with_any(text, &["Caused by: ", "Suppressed: ", "Wrapped by: ", "---> "]) {
             Self::Cause
-        } else if text.ends_with(b"Traceback (most recent call last):") {
+        } else if text.ends_with(b" (most recent call last):") {
             Self::Traceback
         } else if starts_with_any(
             line,
@@ -105,7 +105,9 @@ impl Shape {
         } else if line.starts_with(b"goroutine ") && text.ends_with(b"]:") {
             Self::Goroutine
         } else if starts_with_any(line, &["Exception in thread ", "Unhandled exception", "Unhandled Exception"])
-            || starts_with_any(line, &["/", "file://", "node:"]) && ends_with_position(text) && !text.contains(&b' ')
+            || starts_with_any(line, &["/", "file://", "node:", "[eval]"])
+                && ends_with_position(text)
+                && !text.contains(&b' ')
         {
             Self::Uncaught
         } else if is_exception(text) {

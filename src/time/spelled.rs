@@ -36,7 +36,7 @@ impl Moment {
 
     /// Reads a text that is a timestamp and nothing else. A number is in seconds, milliseconds, microseconds or nanoseconds, by its size.
     pub fn parse(&self, text: &str) -> Time {
-        if let Some(spelled) = in_utc(text.as_bytes()) {
+        if let Some(spelled) = rfc3339(text.as_bytes()) {
             return spelled.resolve(self);
         }
         let text = text.trim_ascii();
@@ -86,13 +86,24 @@ fn nanos_of(fraction: &[u8]) -> Option<i64> {
     finer.iter().all(u8::is_ascii_digit).then_some(decimal(counted)? * WORTH[counted.len()])
 }
 
-/// A short way for what most programs send: `2026-12-21T20:00:00.123Z`.
-fn in_utc(text: &[u8]) -> Option<Spelled> {
+/// A short way for what most programs send: `2026-12-21T20:00:00.123Z`, or the same with an offset.
+fn rfc3339(text: &[u8]) -> Option<Spelled> {
     let (head, rest) =
         text.split_first_chunk::<19>().filter(|(head, _)| [4, 7, 10, 13, 16].map(|at| head[at]) == *b"--T::")?;
-    let nanos = match rest {
-        b"Z" => 0,
-        [b'.', fraction @ .., b'Z'] if !fraction.is_empty() => nanos_of(fraction)?,
+    let (fraction, offset) = match *rest {
+        [ref fraction @ .., b'Z'] => (fraction, 0),
+        [ref fraction @ .., sign @ (b'+' | b'-'), h1, h0, b':', m1, m0] => {
+            let (hours, minutes) = (
+                decimal(&[h1, h0]).filter(|hours| *hours <= 23)?,
+                decimal(&[m1, m0]).filter(|minutes| *minutes <= 59)?,
+            );
+            (fraction, if sign == b'+' { 1 } else { -1 } * (hours * 3_600 + minutes * 60))
+        }
+        _ => return None,
+    };
+    let nanos = match fraction {
+        [] => 0,
+        [b'.', digits @ ..] if !digits.is_empty() => nanos_of(digits)?,
         _ => return None,
     };
     let two = |at: usize, most: i64| decimal(&head[at..at + 2]).filter(|number| *number <= most);
@@ -103,7 +114,7 @@ fn in_utc(text: &[u8]) -> Option<Spelled> {
         day: two(8, 31)?,
         seconds,
         nanos,
-        zone: Written::Offset(0),
+        zone: Written::Offset(offset),
         ..Spelled::default()
     })
 }
@@ -284,7 +295,12 @@ impl<'a> Cursor<'a> {
         }
         let (second, _) = self.number(2)?;
         self.eat(separator)?;
-        let (year, 4) = self.number(4)? else { return None };
+        let year = match self.number(4)? {
+            (year, 4) => year,
+            // `26/12/20` can be read in three ways. The year 0 makes it invalid, which is reported.
+            (_, 2) if separator == b'/' => 0,
+            _ => return None,
+        };
         self.skip(b',');
         self.eat(b' ')?;
         // With dots the day comes first, unless that is impossible.
@@ -352,7 +368,13 @@ impl<'a> Cursor<'a> {
             return None;
         }
         let seconds = hour * 3_600 + minute * 60 + second;
-        Some(Spelled { seconds, nanos, zone: self.zone(), is_twelve_hour: half.is_some(), ..date })
+        Some(Spelled {
+            seconds,
+            nanos,
+            zone: self.zone(&Spelled { seconds, ..date }),
+            is_twelve_hour: half.is_some(),
+            ..date
+        })
     }
 
     /// The fraction of a second, behind a point, a comma or, with three digits, a colon.
@@ -388,18 +410,21 @@ impl<'a> Cursor<'a> {
         half
     }
 
-    /// An abbreviation, an offset, or both.
-    fn zone(&mut self) -> Written {
+    /// An abbreviation, an offset, both, or a name such as `Europe/Berlin`.
+    fn zone(&mut self, time: &Spelled) -> Written {
         let before = self.0;
         let is_apart = self.eat(b' ').is_some();
         let name = self.word();
+        if let Some(offset) = self.region(name, time) {
+            return Written::Offset(offset);
+        }
         let named = meanings(name);
         if !name.is_empty() && named.is_none() {
             self.0 = before;
             return Written::Absent;
         }
         let after = self.0;
-        let Some(offset) = self.offset(is_apart && named.is_none()) else {
+        let Some(offset) = self.offset(is_apart, named.is_some()) else {
             self.0 = if named.is_some() { after } else { before };
             return named.map_or(Written::Absent, Written::Name);
         };
@@ -407,8 +432,21 @@ impl<'a> Cursor<'a> {
         Written::Offset(named.map_or(0, |meanings| meanings[0]) + offset)
     }
 
-    /// `+01:00`, `+0100` or `+01`.
-    fn offset(&mut self, is_apart: bool) -> Option<i64> {
+    /// The offset at this time of the zone whose name starts with `area`, which has just been read.
+    fn region(&mut self, area: &[u8], time: &Spelled) -> Option<i64> {
+        const AREAS: [&[u8]; 8] =
+            [b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific"];
+        (self.0.starts_with(b"/") && AREAS.contains(&area)).then_some(())?;
+        let length =
+            self.0.iter().take(64).take_while(|byte| byte.is_ascii_alphabetic() || b"/_-".contains(byte)).count();
+        let zone: Zone = std::str::from_utf8(&[area, &self.0[..length]].concat()).ok()?.parse().ok()?;
+        let offset = zone.offset(time.wall(time.year?)?);
+        self.0 = &self.0[length..];
+        Some(offset)
+    }
+
+    /// `+01:00`, `+0100` or `+01`, and after an abbreviation also `+1`.
+    fn offset(&mut self, is_apart: bool, is_named: bool) -> Option<i64> {
         let sign = match self.0.first()? {
             b'+' => 1,
             b'-' => -1,
@@ -418,7 +456,8 @@ impl<'a> Cursor<'a> {
         let (hours, minutes) = match self.number(4)? {
             (both, 4) => (both / 100, both % 100),
             (hours, 2) if self.eat(b':').is_some() => (hours, self.number(2).filter(|(_, digits)| *digits == 2)?.0),
-            (hours, 2) if !is_apart || self.ends_bare_offset(hours) => (hours, 0),
+            (hours, 1) if is_named => (hours, 0),
+            (hours, 2) if is_named || !is_apart || self.ends_bare_offset(hours) => (hours, 0),
             _ => return None,
         };
         (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3_600 + minutes * 60))
@@ -514,6 +553,7 @@ mod tests {
         assert_eq!(moment().parse("01/12/2026 8:00:00 PM"), both);
         assert_eq!(moment().parse("21/12/2026 8:00:00 PM"), Time::Ordered(AT, DateOrder::DayFirst));
         assert_eq!(moment().parse("12-21-2026 20:00:00"), Time::Ordered(AT, DateOrder::MonthFirst));
+        assert_eq!(moment().parse_start(b"26/12/20 10:00:00 INFO"), Some((Time::Invalid, 17)));
         assert_eq!(moment().parse("12/12/2026 20:00:00"), Time::At(AT - 9 * DAY * NANOS));
     }
 
@@ -530,9 +570,11 @@ mod tests {
             ("/Date(1797883200123)/", AT + 123 * MILLI),   // .NET's old JSON
             ("2026-12-21 17:00:00.000 -03", AT),           // PostgreSQL
             ("2026-12-22 03:00:00 +07", AT),
-            ("2026 Dec 21 20:00:00 UTC", AT), // NX-OS
-            ("2026-12-21\t20:00:00", AT),     // CloudFront
-            ("2026/12/21 - 20:00:00", AT),    // Gin
+            ("2026-12-22 04:00:00 GMT+8", AT),
+            ("21-Dec-2026 21:00:00 Europe/Berlin", AT), // PHP
+            ("2026 Dec 21 20:00:00 UTC", AT),           // NX-OS
+            ("2026-12-21\t20:00:00", AT),               // CloudFront
+            ("2026/12/21 - 20:00:00", AT),              // Gin
             ("Dec 21, 2026, 8:00:00\u{202f}PM", AT),
             ("12/21/2026 8:00:00 PM", AT),                     // .NET in the United States
             ("21/Dec/2026:21:00:00 +0100", AT),                // nginx, Apache

@@ -9,7 +9,7 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone, TimeZoneDatabase};
 const HOUR: i64 = 3_600;
 
 /// Abbreviations, with the offsets in seconds that each can mean. The most common meaning comes first.
-const ABBREVIATIONS: [(&[u8], &[i64]); 35] = [
+const ABBREVIATIONS: [(&[u8], &[i64]); 44] = [
     (b"Z", &[0]),
     (b"z", &[0]),
     (b"UTC", &[0]),
@@ -24,6 +24,8 @@ const ABBREVIATIONS: [(&[u8], &[i64]); 35] = [
     (b"MDT", &[-6 * HOUR]),
     (b"PST", &[-8 * HOUR, 8 * HOUR]),
     (b"PDT", &[-7 * HOUR]),
+    (b"AKST", &[-9 * HOUR]),
+    (b"AKDT", &[-8 * HOUR]),
     (b"HST", &[-10 * HOUR]),
     (b"BRT", &[-3 * HOUR]),
     (b"WET", &[0]),
@@ -33,14 +35,21 @@ const ABBREVIATIONS: [(&[u8], &[i64]); 35] = [
     (b"CEST", &[2 * HOUR]),
     (b"EET", &[2 * HOUR]),
     (b"EEST", &[3 * HOUR]),
+    (b"WAT", &[HOUR]),
+    (b"CAT", &[2 * HOUR]),
+    (b"EAT", &[3 * HOUR]),
     (b"SAST", &[2 * HOUR]),
     (b"MSK", &[3 * HOUR]),
     (b"IST", &[5 * HOUR + 1_800, HOUR, 2 * HOUR]),
+    (b"PKT", &[5 * HOUR]),
     (b"WIB", &[7 * HOUR]),
     (b"HKT", &[8 * HOUR]),
     (b"SGT", &[8 * HOUR]),
     (b"JST", &[9 * HOUR]),
     (b"KST", &[9 * HOUR]),
+    (b"AWST", &[8 * HOUR]),
+    (b"ACST", &[9 * HOUR + 1_800]),
+    (b"ACDT", &[10 * HOUR + 1_800]),
     (b"AEST", &[10 * HOUR]),
     (b"AEDT", &[11 * HOUR]),
     (b"NZST", &[12 * HOUR]),

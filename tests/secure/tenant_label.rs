@@ -15,7 +15,11 @@ async fn a_token_selector_hides_the_same_streams_in_a_search_of_several_tenants(
         let sender = world.cluster.credentials().unwrap().tenant(tenant).unwrap();
         assert_eq!(ask(&world, sender, Method::POST, PUSH, &streams.to_string()).await.0, 204);
     }
-    for (name, select) in [("team", r#"{team="a"}"#), ("stored", r#"{team=~".+", __tenant_id__!="secret"}"#)] {
+    let by_label = json!({"name": "t", "roles": ["read"], "select": r#"{team="a", __tenant_id__!="globex"}"#});
+    let admin = world.cluster.credentials().unwrap();
+    let (status, said) = ask(&world, admin, Method::POST, "/api/v1/tokens", &by_label.to_string()).await;
+    assert!(status == 400 && said.contains("name the token's tenants"), "{said}");
+    for (name, select) in [("team", r#"{team="a"}"#), ("other", r#"{team=~".+", team!="b"}"#)] {
         let grant = json!({"name": name, "roles": ["read"], "tenants": ["acme", "globex"], "select": select});
         let reader = holder(&world, grant).await;
         for route in ["query_range", "series", "label/__tenant_id__/values"] {

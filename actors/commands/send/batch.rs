@@ -24,10 +24,11 @@ pub(super) const LINGER: Duration = Duration::from_millis(500);
 /// What is refused of one file, and named.
 const REFUSED_NAMED_MAX: usize = 5;
 
-const INVALID_TIME: &str = "a time that cannot be used: such records get the time of sending. \
+const INVALID_TIME: &str = "a time that cannot be used or has a year of two digits: such records get the time of sending. \
     If it has no zone and lies in the future, name its zone with --timezone";
 const AMBIGUOUS_DATE: &str = "a date whose day and month could be either way round, and the other dates do not settle that: \
     such records get the time of sending. Name the order with --date-order dmy or --date-order mdy";
+const OTHER_ORDER: &str = "a date that is only valid against --date-order: it is read that way, so check the flag";
 
 /// Lines on their way.
 pub(super) struct Batch {
@@ -148,9 +149,13 @@ impl Batcher {
     fn take(&mut self, Entry { line: number, mut record }: Entry) -> bool {
         self.normalizer.date_order = self.dates.order();
         let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
+        let is_contrary = matches!(record.time, Time::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
         self.normalizer.normalize(&mut record);
-        let warning = if is_undecided { AMBIGUOUS_DATE } else { INVALID_TIME };
-        if record.time == Time::Invalid && !self.warned.contains(&warning) {
+        let problems =
+            [(is_undecided, AMBIGUOUS_DATE), (is_contrary, OTHER_ORDER), (record.time == Time::Invalid, INVALID_TIME)];
+        if let Some((_, warning)) = problems.into_iter().find(|(has, _)| *has)
+            && !self.warned.contains(&warning)
+        {
             self.warned.push(warning);
             if !self.tell(News::Said(format!("{}: line {number} has {warning}", self.name))) {
                 return false;

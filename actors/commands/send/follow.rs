@@ -49,7 +49,7 @@ impl Open {
             let (mut earlier, mut head) = (reading.reader(name), vec![0; read.min(HEAD_BYTES) as usize]);
             file.read_exact_at(&mut head, 0)?;
             earlier.feed(head.into());
-            reader.resume_after(earlier);
+            reader.resume_after(earlier, false);
         }
         Ok(Self { file, reader, read, seen: whole.clone(), whole, grew: Instant::now(), is_flushed: false })
     }
@@ -206,13 +206,18 @@ impl Follower {
         }
         self.generation += u64::from(!self.open.is_empty());
         // What was cut or written anew has nothing left to read, but its reader may still hold a record.
+        let mut open = Open::new(file, &self.reading, &self.path, None)?;
         for mut cut in self.open.extract_if(.., |open| !open.seen.is_in(&open.file).unwrap_or(false)) {
             cut.reader.end();
             if !self.batcher.take_all(&mut cut.reader) {
                 break;
             }
+            // The writer of a table does not repeat its header when the file is truncated under it.
+            if open.file.metadata().is_ok_and(|metadata| cut.seen.may_be_in(&metadata)) {
+                open.reader.resume_after(cut.reader, true);
+            }
         }
-        self.open.push(Open::new(file, &self.reading, &self.path, None)?);
+        self.open.push(open);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use millpond::limits;
 use millpond::matcher::Matcher;
 use millpond::query::parser::parse_selector;
 use millpond::query::pattern::StreamPattern;
+use millpond::query::tenant_label::TENANT_LABEL;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -113,6 +114,9 @@ impl TokenRequest {
         let sees = self.roles.contains(&Role::Read);
         if self.select.is_some() && (matchers.is_empty() || !sees || self.roles.contains(&Role::Admin)) {
             return Err(bad("`select` narrows what a token with the role read sees, and an admin sees everything"));
+        }
+        if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
+            return Err(bad("`select` sees only stored labels, not `__tenant_id__`: name the token's tenants instead"));
         }
         let life =
             self.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));

@@ -76,7 +76,14 @@ fn first_marker(line: &[u8]) -> Option<Marker> {
             None => {}
         }
     }
-    likely
+    likely.or_else(|| starts_with_exception(line).then_some(Marker::Likely(Level::Error)))
+}
+
+/// `TypeError: ..`, `java.io.IOException: ..`
+fn starts_with_exception(line: &[u8]) -> bool {
+    let (name, rest) =
+        line.split_at(line.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'.').count());
+    matches!(rest, [] | [b':', b' ', ..]) && (name.ends_with(b"Error") || name.ends_with(b"Exception"))
 }
 
 /// Markers that can only start a line: klog's letter, a syslog priority, Redis's sign, and the first line of an uncaught exception.
@@ -198,12 +205,15 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
     is_first_word.then_some(Marker::Likely(level))
 }
 
-/// Whether two words of plain lower-case letters come directly before, as in `changed to ERROR`. One may be a logger or a thread.
+/// Whether a sentence leads up to here, as in `state changed ERROR` or `no ERROR`. One other word may be a logger or a thread.
 fn follows_prose(before: &[u8]) -> bool {
     let Some(before) = before.strip_suffix(b" ") else { return false };
     let is_plain =
         |word: &&[u8]| word.len() > 1 && word[0].is_ascii_alphabetic() && word[1..].iter().all(u8::is_ascii_lowercase);
-    before.rsplit(|byte| *byte == b' ').take(2).filter(is_plain).count() == 2
+    let words = before.rsplit(|byte| *byte == b' ');
+    let is_particle =
+        |word: &[u8]| matches!(word, b"no" | b"No" | b"an" | b"the" | b"to" | b"of" | b"with" | b"is" | b"was");
+    words.clone().next().is_some_and(is_particle) || words.take(2).filter(is_plain).count() == 2
 }
 
 fn is_color_parameter(byte: &&u8) -> bool {
@@ -274,6 +284,7 @@ mod tests {
             ("\"2026-12-21T20:00:00Z\",\"error\",\"payment failed\"", Level::Error),
             ("2026-12-21 20:00:00 UTC [77] LOG:  no error", Level::Info),
             ("[21-Dec-2026 20:00:00 UTC] PHP Warning:  x", Level::Warn),
+            ("java.lang.NullPointerException: x", Level::Error),
             ("Error reading the file", Level::Error),
             ("Traceback (most recent call last):", Level::Error),
         ] {
@@ -291,6 +302,7 @@ mod tests {
             "compression_level=info",
             "no error was found",
             "the state changed to ERROR",
+            "20:00:00 no ERROR found",
             "opened ERROR.log",
             "no err here",
             "a notice",

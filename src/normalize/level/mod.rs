@@ -50,7 +50,7 @@ impl Level {
         lower.copy_from_slice(word);
         lower.make_ascii_lowercase();
         Some(match &*lower {
-            b"trace" | b"trc" | b"trce" | b"verbose" | b"vrb" | b"finer" | b"finest" => Self::Trace,
+            b"trace" | b"trc" | b"trce" | b"verbose" | b"vrb" | b"finer" | b"finest" | b"silly" => Self::Trace,
             b"debug" | b"dbg" | b"dbug" | b"fine" => Self::Debug,
             b"info" | b"inf" | b"information" | b"informational" | b"notice" | b"note" => Self::Info,
             b"warn" | b"warning" | b"wrn" => Self::Warn,
@@ -86,7 +86,8 @@ impl Level {
 /// Adds `detected_level`. If the client has set it, a known level only gets its usual spelling.
 pub(super) fn add(record: &mut Record, of_stream: Option<Level>) {
     if let Some((_, given)) = record.metadata.iter_mut().rfind(|(name, _)| *name == DETECTED_LEVEL) {
-        if let Some(level) = of_fields([(&b"level"[..], given.as_bytes())].into_iter()) {
+        let as_field = || of_fields([(&b"level"[..], given.as_bytes())].into_iter());
+        if let Some(level) = Level::of_word(given.as_bytes()).or_else(as_field) {
             *given = level.text();
         }
         return;
