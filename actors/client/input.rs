@@ -59,9 +59,14 @@ impl Format {
     }
 }
 
-/// A reader with the defaults of `millpond send`. `now` is in nanoseconds since the Unix epoch.
+/// This time, in nanoseconds since the Unix epoch, in the zone of this machine.
+pub fn local_moment(now: i64) -> Moment {
+    Moment { now, zone: local_zone() }
+}
+
+/// A reader with the defaults of `millpond send`.
 pub fn default_reader(now: i64) -> Reader {
-    Reader::of_file(Manner::Any, Moment { now, zone: local_zone() }, FileOptions::default())
+    Reader::of_file(Manner::Any, local_moment(now), FileOptions::default())
 }
 
 impl Line {
@@ -112,7 +117,26 @@ impl From<Entry> for Line {
 /// # Errors
 /// Where it cannot be opened, or is no text.
 pub fn open(path: &Path) -> io::Result<Box<dyn BufRead + Send>> {
-    inflated(File::open(path)?)
+    let file = File::open(path)?;
+    let is_regular = file.metadata()?.is_file();
+    let mut text = inflated(file)?;
+    // Spreadsheets still offer the line ends of classic Mac OS. In a pipe, carriage returns are more likely a progress bar.
+    let start = text.fill_buf()?;
+    if is_regular && start.trim_ascii_end().contains(&b'\r') && !start.contains(&b'\n') && !start.contains(&0) {
+        return Ok(Box::new(BufReader::with_capacity(PIECE_BYTES, CarriageReturns(text))));
+    }
+    Ok(text)
+}
+
+/// Turns each carriage return into a line feed.
+struct CarriageReturns<R>(R);
+
+impl<R: Read> Read for CarriageReturns<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        buffer[..length].iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+        Ok(length)
+    }
 }
 
 /// Inflates an input where its first bytes say that it is compressed.

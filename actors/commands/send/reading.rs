@@ -6,8 +6,7 @@ use clap::Args as ClapArgs;
 use millpond::normalize::{Normalizer, Source};
 use millpond::reader::{FileOptions, Multiline, Reader};
 use millpond::time::{DateOrder, Moment, Zone};
-use millpond_actors::client::input::Format;
-use millpond_actors::clock::local_zone;
+use millpond_actors::client::input::{self, Format};
 
 use super::dates::{Dates, Lookahead};
 use crate::commands::now;
@@ -50,7 +49,7 @@ impl Reading {
     }
 
     fn moment(&self) -> Moment {
-        Moment { now: now(), zone: self.timezone.clone().unwrap_or_else(local_zone) }
+        self.timezone.clone().map_or_else(|| input::local_moment(now()), |zone| Moment { now: now(), zone })
     }
 
     /// A reader at the start of a file.
