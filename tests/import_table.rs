@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 type Rule = (&'static str, &'static str);
 
 /// The rooms of `src/`.
-const CORE: [Rule; 29] = [
+const CORE: [Rule; 32] = [
     ("id", ""),
     ("limits", ""),
     ("memory", "limits"),

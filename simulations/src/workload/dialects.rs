@@ -24,8 +24,7 @@ pub(super) fn complete(dialect: Dialect, record: &mut Record) {
         [(Dialect::Elasticsearch, "index"), (Dialect::Forward, "tag")].into_iter().find(|(of, _)| *of == dialect);
     record.labels.extend(under.map(|(_, name)| (name.to_owned(), SENT_UNDER.to_owned())));
     if dialect == Dialect::Syslog {
-        record.metadata.retain(|(name, _)| name != "detected_level");
-        let said = [("facility", "user"), ("severity", "info"), ("detected_level", "info")];
+        let said = [("facility", "user"), ("severity", "info")];
         record.metadata.extend(said.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 }
