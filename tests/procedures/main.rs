@@ -197,6 +197,8 @@ async fn rotate(shell: &mut Shell) {
 async fn restore(shell: &mut Shell) {
     let heading = "Back up and restore";
     shell.run("millpond tenant set restored --retention 1d").await;
+    // The node that answers may not have applied the change yet.
+    prints(shell, "millpond tenant list", "restored", 1).await;
     let (tenants, tokens) = (shell.run("millpond tenant list").await, shell.run("millpond token list").await);
     shell.next(heading).await;
     for node in 1..=3 {

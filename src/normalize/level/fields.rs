@@ -64,7 +64,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
             Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))
         }
         Scale::Usual => Level::of_number(number),
-        Scale::Priority => Some(Level::of_priority(number.try_into().ok()?, line)),
+        Scale::Priority => Some(Level::of_priority(number.try_into().ok()?, &[], line)),
         Scale::Python => {
             let levels =
                 [(10, Level::Debug), (20, Level::Info), (30, Level::Warn), (40, Level::Error), (50, Level::Critical)];

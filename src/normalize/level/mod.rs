@@ -76,10 +76,14 @@ impl Level {
     }
 
     /// The level of a line that came with a syslog severity. `logger` and systemd give every line `notice` or `info` unless they are
-    /// told otherwise, so a marker in the line overrides those two.
-    pub(crate) fn of_priority(severity: u8, line: &[u8]) -> Self {
+    /// told otherwise, so the record's other fields and then a marker in its line override those two.
+    pub(crate) fn of_priority(severity: u8, fields: &[(Text, Text)], line: &[u8]) -> Self {
         let level = Self::of_number(severity.into()).unwrap_or(Self::Unknown);
-        if level == Self::Info { line::leading_marker(line).unwrap_or(level) } else { level }
+        if level == Self::Info {
+            stated(fields.iter(), line).or_else(|| line::leading_marker(line)).unwrap_or(level)
+        } else {
+            level
+        }
     }
 }
 

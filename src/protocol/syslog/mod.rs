@@ -300,7 +300,9 @@ fn found(whole: &Text, tomorrow: &Moment, gather: &mut Gather<'_>) -> RawRecord 
         message.flag("the text was cut");
     }
     message.found.label("host", message.part(message.host));
-    let level = message.severity.map(|severity| Level::of_priority(severity, text.as_bytes()));
+    // The first two fields are the facility and the severity.
+    let data = message.found.fields.get(2..).unwrap_or_default();
+    let level = message.severity.map(|severity| Level::of_priority(severity, data, text.as_bytes()));
     RawRecord { level, text: within(whole.buffer(), text), ..message.found }
 }
 
