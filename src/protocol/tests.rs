@@ -401,10 +401,10 @@ fn a_record_gets_its_level() {
         assert_eq!(record.metadata.iter().filter(|(name, _)| name.as_str() == "detected_level").count(), 1);
         field(&record, "detected_level").unwrap().to_string()
     };
-    assert_eq!(level("{a=\"b\"}", &[], "an ERROR"), "error");
-    assert_eq!(level("{level=\"WARN\"}", &[], "an ERROR"), "warn");
-    assert_eq!(level("{level=\"warn\"}", &[("severity", "Debug")], "an ERROR"), "debug");
-    assert_eq!(level("{level=\"warn\"}", &[("detected_level", "mine")], "an ERROR"), "mine");
+    assert_eq!(level("{a=\"b\"}", &[], "ERROR no disk"), "error");
+    assert_eq!(level("{level=\"WARN\"}", &[], "ERROR no disk"), "warn");
+    assert_eq!(level("{level=\"warn\"}", &[("severity", "Debug")], "ERROR no disk"), "debug");
+    assert_eq!(level("{level=\"warn\"}", &[("detected_level", "mine")], "ERROR no disk"), "mine");
     assert_eq!(level("{level=\"warn\"}", &[("detected_level", "ERR")], "x"), "error");
     assert_eq!(level("{a=\"b\"}", &[], "nothing"), "unknown");
 }
