@@ -24,7 +24,7 @@ const SENDER_PORT_MIN: u16 = 1024;
 pub(super) struct Heartbeats(Arc<OnceLock<Option<UdpSocket>>>);
 
 impl Heartbeats {
-    /// Binds the socket if the listener speaks Fluent forward. The future answers heartbeats, or ends at once if there is no socket.
+    /// Binds the socket if the listener's protocol is Fluent forward. The future answers heartbeats, or ends at once if there is no socket.
     pub(super) fn serve(&self, framing: Framing, listener: &TcpListener) -> impl Future<Output = ()> + use<> {
         if framing == Framing::Forward {
             self.0.get_or_init(|| {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Any, members, mended};
+use super::{Any, members, sanitized};
 use crate::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LINE_BYTES_MAX};
 use crate::record::Text;
 
@@ -79,9 +79,9 @@ impl Nested {
 }
 
 impl Document {
-    /// Reads an object that takes all of these bytes, after mending it if necessary.
+    /// Reads an object that takes all of these bytes, after sanitizing it if necessary.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
-        Self::read_exactly(bytes).or_else(|| Self::read_exactly(&mended(bytes)?))
+        Self::read_exactly(bytes).or_else(|| Self::read_exactly(&sanitized(bytes)?))
     }
 
     /// Reads an object that takes all of these bytes and is valid as it stands.

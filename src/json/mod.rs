@@ -3,7 +3,7 @@
 
 mod document;
 pub(crate) mod members;
-mod mend;
+mod sanitize;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,7 +14,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use serde_json::value::RawValue;
 
 pub(crate) use self::document::{Document, Nested};
-pub(crate) use self::mend::{mended, quote_non_finite};
+pub(crate) use self::sanitize::{quote_non_finite, sanitized};
 use crate::limits::JSON_DEPTH_MAX;
 use crate::record::Text;
 

@@ -29,7 +29,8 @@ pub(crate) use self::kubernetes::stable_tag;
 pub use self::labels::SERVICE_LABELS;
 pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
 pub(crate) use self::level::{
-    DETECTED_LEVEL, Level, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, without_colors_at_start,
+    DETECTED_LEVEL, Level, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, split_priority,
+    without_colors_at_start,
 };
 pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
 pub(crate) use self::time::{in_likely_unit, time_of_value};

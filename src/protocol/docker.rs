@@ -18,15 +18,17 @@ use crate::record::Text;
 pub(super) struct Marks {
     id: &'static str,
     is_last: &'static str,
-    others: [&'static str; 2],
+    is_partial: &'static str,
+    ordinal: &'static str,
 }
 
 pub(super) const FLUENT: Marks =
-    Marks { id: "partial_id", is_last: "partial_last", others: ["partial_message", "partial_ordinal"] };
+    Marks { id: "partial_id", is_last: "partial_last", is_partial: "partial_message", ordinal: "partial_ordinal" };
 pub(super) const JOURNAL: Marks = Marks {
     id: "CONTAINER_PARTIAL_ID",
     is_last: "CONTAINER_PARTIAL_LAST",
-    others: ["CONTAINER_PARTIAL_MESSAGE", "CONTAINER_PARTIAL_ORDINAL"],
+    is_partial: "CONTAINER_PARTIAL_MESSAGE",
+    ordinal: "CONTAINER_PARTIAL_ORDINAL",
 };
 
 impl Marks {
@@ -37,7 +39,7 @@ impl Marks {
     }
 
     fn remove(&self, record: &mut RawRecord) {
-        let is_mark = |name: &str| name == self.id || name == self.is_last || self.others.contains(&name);
+        let is_mark = |name: &str| [self.id, self.is_last, self.is_partial, self.ordinal].contains(&name);
         record.fields.retain(|(name, _)| !is_mark(name.as_str()));
     }
 }
@@ -68,7 +70,7 @@ impl Joiner {
 
     fn end(&mut self, id: &Text, has_last: bool, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         let Some((mut record, text)) = self.open.remove(id) else { return Ok(()) };
-        if has_last && record.get(self.marks.others[1]).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
+        if has_last && record.get(self.marks.ordinal).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
             self.marks.remove(&mut record);
         }
         gather.take(Ok(RawRecord { text: text.into(), ..record })).map(drop)

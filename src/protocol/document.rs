@@ -88,7 +88,7 @@ pub(super) fn each_document(
         }
         (next, taken) = (rest.strip_prefix(between), taken + 1);
     }
-    // Something is no object, or must be mended. serde reads from the start, so that its error names line and column of the body.
+    // Something is no object, or must be sanitized. serde reads from the start, so that its error names line and column of the body.
     let body = quote_non_finite(json).map_or_else(|| body.clone(), Into::into);
     let json = body.as_str().trim_start_matches('\u{feff}');
     let mut known = 0..taken;

@@ -20,7 +20,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use super::judge::{self, Judge, Metadata, Stamp};
 use super::label_text::parse_labels;
 use super::{Acceptance, BodyPosition, Intake, ProtocolError, RefusalReason};
-use crate::json::mended;
+use crate::json::sanitized;
 use crate::json::{AnyText, Skip, TextIn};
 use crate::label::Labels;
 use crate::limits::METADATA_FIELDS_MAX;
@@ -29,8 +29,8 @@ use crate::time::parse_rfc3339;
 
 pub(super) fn decode(body: &Bytes, acceptance: &Acceptance, lenient: bool) -> Result<Intake, ProtocolError> {
     match read(body, Judge::new(acceptance, lenient)) {
-        Err(error @ ProtocolError::Json { .. }) => match mended(body) {
-            Some(mended) => read(&mended, Judge::new(acceptance, lenient)),
+        Err(error @ ProtocolError::Json { .. }) => match sanitized(body) {
+            Some(sanitized) => read(&sanitized, Judge::new(acceptance, lenient)),
             None => Err(error),
         },
         read => read,

@@ -2,7 +2,7 @@
 
 use super::parts::Part;
 use super::trace::Shape;
-use crate::normalize::{RawRecord, SEVERITIES, time_of_value, without_colors_at_start};
+use crate::normalize::{RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
 use crate::record::Text;
 use crate::time::{MONTHS, Moment, Time};
 
@@ -47,11 +47,8 @@ fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
 
 /// `<165>`, with the version that may follow. Returns the severity and the rest.
 fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
-    let rest = line.strip_prefix(b"<")?;
-    let digits = rest.iter().take(4).position(|byte| *byte == b'>')?;
-    let number: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok().filter(|number| *number < 192)?;
-    let rest = &rest[digits + 1..];
-    Some((SEVERITIES[usize::from(number & 7)], rest.strip_prefix(b"1 ").unwrap_or(rest)))
+    let (severity, rest) = split_priority(line)?;
+    Some((SEVERITIES[usize::from(severity)], rest.strip_prefix(b"1 ").unwrap_or(rest)))
 }
 
 /// Finds the timestamp of a line. A date in the middle of a sentence is not one.

@@ -8,7 +8,7 @@ use serde::de::Deserializer as _;
 
 use super::parts::Part;
 use crate::encoding;
-use crate::json::{Any, Document, Skip, mended};
+use crate::json::{Any, Document, Skip, sanitized};
 use crate::label::label_name;
 use crate::normalize::{Layout, Pairs, RawRecord};
 use crate::record::Text;
@@ -26,7 +26,7 @@ pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<
     let (mut document, source) = match Document::read_exactly(bytes) {
         Some(document) => (document, bytes),
         None => {
-            valid = mended(bytes).ok_or_else(|| error_column(bytes))?;
+            valid = sanitized(bytes).ok_or_else(|| error_column(bytes))?;
             (Document::read_exactly(&valid).ok_or_else(|| error_column(&valid))?, &valid)
         }
     };

@@ -94,11 +94,7 @@ fn of_prefix(line: &[u8]) -> Option<Level> {
             let levels = [(b'I', Level::Info), (b'W', Level::Warn), (b'E', Level::Error), (b'F', Level::Fatal)];
             levels.into_iter().find(|(known, _)| known == letter).map(|(_, level)| level)
         }
-        [b'<', rest @ ..] => {
-            let digits = rest.iter().take(4).position(|byte| *byte == b'>')?;
-            let priority: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
-            Level::of_number((priority & 7).into()).filter(|_| priority < 192)
-        }
+        [b'<', ..] => Level::of_number(split_priority(line)?.0.into()),
         [b'1'..=b'9', ..] => of_redis(line),
         [b'T' | b'E' | b'U', ..] => {
             let starts = ["Traceback (most recent call last)", "Exception in thread \"", "Unhandled exception"];
@@ -106,6 +102,14 @@ fn of_prefix(line: &[u8]) -> Option<Level> {
         }
         _ => None,
     }
+}
+
+/// Splits a line after a syslog priority such as `<165>`. Returns its severity and the rest.
+pub(crate) fn split_priority(line: &[u8]) -> Option<(u8, &[u8])> {
+    let rest = line.strip_prefix(b"<")?;
+    let digits = rest.iter().take(4).position(|byte| *byte == b'>')?;
+    let priority: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok().filter(|priority| *priority < 192)?;
+    Some((priority & 7, &rest[digits + 1..]))
 }
 
 /// `812:M 21 Dec 2026 20:00:00.000 # text`

@@ -5,7 +5,7 @@ mod line;
 
 pub(crate) use self::fields::of_fields;
 pub(super) use self::fields::stated;
-pub(crate) use self::line::{of_line, without_colors_at_start};
+pub(crate) use self::line::{of_line, split_priority, without_colors_at_start};
 use crate::record::{Record, Text};
 
 /// The name of the field that carries the level.

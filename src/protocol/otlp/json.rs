@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed as _, Deserializer, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::Log;
-use crate::json::mended;
+use crate::json::sanitized;
 use crate::json::{Any, within};
 use crate::json::{Document, Nested};
 use crate::limits::{DOCUMENT_MEMBERS_MAX, JSON_DEPTH_MAX};
@@ -232,7 +232,7 @@ impl<'j> Visitor<'j> for Request<'_, 'j> {
 
 pub(in crate::protocol) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Read<()> {
     let may_have_halves = [b"\\ud", b"\\uD"].iter().any(|half| memchr::memmem::find(body, *half).is_some());
-    let body = may_have_halves.then(|| mended(body)).flatten().unwrap_or_else(|| body.clone());
+    let body = may_have_halves.then(|| sanitized(body)).flatten().unwrap_or_else(|| body.clone());
     let body = crate::protocol::judge::text(&body, 0..body.len());
     if body.is_empty() {
         return Ok(());

@@ -7,30 +7,30 @@ use crate::encoding;
 
 /// Replaces invalid bytes and lone surrogates such as `\ud83d` by U+FFFD, and quotes numbers that are not finite. Returns `None` if
 /// there is nothing to change.
-pub(crate) fn mended(body: &[u8]) -> Option<Bytes> {
+pub(crate) fn sanitized(body: &[u8]) -> Option<Bytes> {
     let text = encoding::text(&Bytes::copy_from_slice(body));
     let text = text.as_str();
-    let mut mended = String::with_capacity(text.len());
+    let mut sanitized = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = memchr::memchr(b'\\', rest.as_bytes()) {
         let escape = &rest[at..];
         let length = match unit(escape) {
             Some(0xd800..0xdc00) if unit(&escape[6..]).is_some_and(|low| (0xdc00..0xe000).contains(&low)) => 12,
             Some(0xd800..0xe000) => {
-                mended.push_str(&rest[..at]);
-                mended.push_str("\\ufffd");
+                sanitized.push_str(&rest[..at]);
+                sanitized.push_str("\\ufffd");
                 rest = &escape[6..];
                 continue;
             }
             Some(_) => 6,
             None => 1 + escape[1..].chars().next().map_or(0, char::len_utf8),
         };
-        mended.push_str(&rest[..at + length]);
+        sanitized.push_str(&rest[..at + length]);
         rest = &escape[length..];
     }
-    mended.push_str(rest);
-    let mended = quote_non_finite(&mended).unwrap_or(mended);
-    (mended.as_bytes() != body).then(|| mended.into())
+    sanitized.push_str(rest);
+    let sanitized = quote_non_finite(&sanitized).unwrap_or(sanitized);
+    (sanitized.as_bytes() != body).then(|| sanitized.into())
 }
 
 /// The unit of UTF-16 that an escape such as `\ud83d` at the start of a text stands for.
