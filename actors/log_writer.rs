@@ -277,7 +277,7 @@ impl LogWriterState {
             let _ = replica.cast(message);
         }
         if !group.deferred.is_empty() {
-            tracing::warn!(entries = group.deferred.len(), "the disk is full: what is not vital waits for room");
+            tracing::warn!(name: "disk_full", entries = group.deferred.len(), "the disk is full: what is not vital waits for room");
             self.deferred.extend(group.deferred);
         }
         let full = group.room == Some(Room::ReserveOnly) || !self.deferred.is_empty();

@@ -178,7 +178,7 @@ impl IngesterState {
                     }
                 }
                 Effect::Duplicate => {
-                    tracing::debug!("a part came again");
+                    tracing::debug!(name: "duplicate_part", "a part came again");
                     self.arguments.metrics.duplicate();
                 }
             }

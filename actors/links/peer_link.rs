@@ -250,7 +250,7 @@ impl PeerLinkState {
         self.effects = effects;
         let starved = self.link.is_starved();
         if starved && !self.starved {
-            tracing::debug!(peer = %self.arguments.peer, queued = self.link.queued(), "bulk waits for credit");
+            tracing::debug!(name: "credit_exhausted", peer = %self.arguments.peer, queued = self.link.queued(), "bulk waits for credit");
         }
         self.starved = starved;
     }

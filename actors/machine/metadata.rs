@@ -29,7 +29,7 @@ impl MetadataMachine {
         let latest = snapshot::latest_metadata(&**disk)?;
         let damaged = !latest.damaged.is_empty();
         for (index, error) in latest.damaged {
-            tracing::warn!(index = index.0, %error, "a snapshot of the metadata group is damaged and left aside");
+            tracing::warn!(name: "snapshot_corrupt", index = index.0, %error, "a snapshot of the metadata group is damaged and left aside");
         }
         let Some(stored) = latest.newest else {
             return Ok((Self { cluster: Arc::default(), applied: Index(0), sealed: Index(0), damaged }, None));
@@ -53,13 +53,15 @@ impl MetadataMachine {
         let seal = due.then(|| Arc::new(SealWork::Metadata { position, cluster: Arc::clone(&self.cluster) }));
         match &outcome {
             cluster::Applied::Refused { why } => tracing::info!(%why, "a command of the metadata group was refused"),
-            cluster::Applied::Formed { cluster } => tracing::info!(%cluster, "the cluster is formed"),
+            cluster::Applied::Formed { cluster } => {
+                tracing::info!(name: "cluster_formed", %cluster, "the cluster is formed")
+            }
             cluster::Applied::Placed { epoch } => tracing::info!(epoch = epoch.0, "the shards are placed"),
             cluster::Applied::Began { begun } => {
-                tracing::info!(id = %begun.id, shard = %begun.shard, why = %begun.why, "a move began")
+                tracing::info!(name: "move_started", id = %begun.id, shard = %begun.shard, why = %begun.why, "a move began")
             }
             cluster::Applied::Ended { ended, .. } => {
-                tracing::info!(id = %ended.id, shard = %ended.shard, "a move ended")
+                tracing::info!(name: "move_completed", id = %ended.id, shard = %ended.shard, "a move ended")
             }
             cluster::Applied::Confirmed { confirmed } => {
                 tracing::info!(id = %confirmed.id, shard = %confirmed.shard, "a move is confirmed");
@@ -68,9 +70,11 @@ impl MetadataMachine {
                 tracing::info!(id = %widened.id, shard = %widened.shard, "a dead replica goes with a move");
             }
             cluster::Applied::Cancelled { cancelled } => {
-                tracing::info!(id = %cancelled.id, shard = %cancelled.shard, "a move was given up");
+                tracing::info!(name: "move_cancelled", id = %cancelled.id, shard = %cancelled.shard, "a move was given up");
             }
-            cluster::Applied::NodeChanged { node, state } => tracing::info!(%node, %state, "a node changed"),
+            cluster::Applied::NodeChanged { node, state } => {
+                tracing::info!(name: "node_state_changed", %node, %state, "a node changed")
+            }
             cluster::Applied::StoreReplaced { node, lost } => tracing::info!(%node, lost, "a node has another store"),
             cluster::Applied::ReplicationSet { copies } => tracing::info!(copies, "the number of copies was set"),
             cluster::Applied::LevelRaised { level } => tracing::info!(%level, "the level of the cluster was raised"),

@@ -34,7 +34,7 @@ impl ShardMachine {
         // A damaged snapshot may name segments that no other does: nothing is cleared away before it is repaired.
         let whole = latest.damaged.is_empty();
         for (index, error) in latest.damaged {
-            tracing::warn!(%shard, index = index.0, %error, "a snapshot is damaged and left aside");
+            tracing::warn!(name: "snapshot_corrupt", %shard, index = index.0, %error, "a snapshot is damaged and left aside");
         }
         let Some(stored) = latest.newest else {
             if whole {

@@ -412,7 +412,7 @@ impl Reader {
         deadline: Instant,
         damage: QueryError,
     ) -> Result<ShardAnswer, QueryError> {
-        tracing::error!(%shard, node = damaged_on.0, error = %damage, "stored records are damaged, other replicas are asked");
+        tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are damaged, other replicas are asked");
         let cluster = self.site.board.cluster().borrow().clone();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;

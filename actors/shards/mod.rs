@@ -272,7 +272,7 @@ impl ShardsState {
             let name = shard.to_string();
             if seat.phase == Phase::Running && self.roster.standing(shard, seat.replica)? == Standing::Gone {
                 seat.phase = Phase::Stopping;
-                tracing::info!(%shard, replica = seat.replica.0, "a replica has left this node");
+                tracing::info!(name: "replica_removed", %shard, replica = seat.replica.0, "a replica has left this node");
                 self.children.remove(&name, "its replica has left this node");
             }
             let due = Instant::now() >= seat.not_before;

@@ -159,7 +159,7 @@ impl SealerArguments {
         let written = adopted.map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
         self.site.metrics.sealed(written.raw_bytes(), written.bytes(), started.elapsed());
         if written.bytes() > 0 {
-            tracing::info!(%shard, index, bytes = written.bytes(), "segment written");
+            tracing::info!(name: "segment_sealed", %shard, index, bytes = written.bytes(), "segment written");
         } else {
             tracing::debug!(%shard, index, "retention left nothing to write");
         }
@@ -178,7 +178,7 @@ impl SealerArguments {
         let merged = adopted.map_or_else(|| machine::merge(&self.site.env.disk, shard, segments), Ok)?;
         let bytes = merged.meta().bytes;
         self.site.metrics.merged(bytes, started.elapsed());
-        tracing::info!(%shard, index = through.0, segments = segments.len(), bytes, "segments merged");
+        tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments merged");
         Ok(merged)
     }
 
@@ -188,11 +188,11 @@ impl SealerArguments {
         match machine::adopt(&*self.site.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
                 self.site.metrics.adopted(segment.meta().bytes);
-                tracing::debug!(%shard, "the leader's segment is proven");
+                tracing::debug!(name: "leader_segment_adopted", %shard, "the leader's segment is proven");
                 Some(segment)
             }
             Err(error) => {
-                tracing::warn!(%shard, %error, "the leader's segment is not taken, this node encodes its own");
+                tracing::warn!(name: "leader_segment_rejected", %shard, %error, "the leader's segment is not taken, this node encodes its own");
                 None
             }
         }
@@ -208,8 +208,8 @@ fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, MachineE
 /// Says why segments stay as they are. What a disk refuses or has damaged happens; records that do not add up must not.
 fn told(shard: ShardId, error: &MachineError) {
     if matches!(error, MachineError::Shard(error) if error.class() == Class::Fatal) {
-        tracing::error!(%shard, %error, "a merge does not hold what its segments do, which stay");
+        tracing::error!(name: "compaction_mismatch", %shard, %error, "a merge does not hold what its segments do, which stay");
     } else {
-        tracing::warn!(%shard, %error, "segments cannot be merged and stay as they are");
+        tracing::warn!(name: "compaction_failed", %shard, %error, "segments cannot be merged and stay as they are");
     }
 }

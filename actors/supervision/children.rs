@@ -315,7 +315,7 @@ impl Children {
                 Duration::ZERO
             }
             Decision::RestartAfter(wait) => {
-                tracing::warn!(actor = %name, error = %reason, wait = ?wait, "actor failed, it is started again");
+                tracing::warn!(name: "actor_restarted", actor = %name, error = %reason, wait = ?wait, "actor failed, it is started again");
                 record.failed(&reason, ActorState::BackingOff);
                 wait
             }
@@ -327,7 +327,7 @@ impl Children {
                         return Err(format!("{name} failed for good: {reason}").into());
                     }
                     GiveUp::DownThenRetry(wait) => {
-                        tracing::error!(actor = %name, error = %reason, wait = ?wait, "actor is down");
+                        tracing::error!(name: "actor_down", actor = %name, error = %reason, wait = ?wait, "actor is down");
                         wait
                     }
                 }

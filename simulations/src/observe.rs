@@ -229,41 +229,42 @@ impl Observed {
         (state.violations.clone(), seen)
     }
 
-    fn event(&self, fields: &Fields) {
-        match fields.message.as_str() {
-            "applied" => self.applied(fields),
-            "role changed" => self.role(fields),
-            "actor is down" => self.saw("actor down"),
-            "actor failed, it is started again" => self.saw("actor restarted"),
-            "the cluster is formed" => self.saw("cluster formed"),
-            "segment written" => self.saw("segment sealed"),
-            "the leader's segment is proven" => self.saw("segment of the leader taken"),
-            "the leader's segment is not taken, this node encodes its own" => self.saw("segment of the leader refused"),
-            "the leader's segment does not come" => self.saw("segment of the leader unavailable"),
-            "segments merged" => self.saw("segments merged"),
-            "segments cannot be merged and stay as they are" => self.saw("segments not merged"),
-            "a merge does not hold what its segments do, which stay" => {
+    /// Matches on the event's `name:`, so that log messages can be reworded freely.
+    fn event(&self, name: &str, fields: &Fields) {
+        match name {
+            "entry_applied" => self.applied(fields),
+            "role_changed" => self.role(fields),
+            "actor_down" => self.saw("actor down"),
+            "actor_restarted" => self.saw("actor restarted"),
+            "cluster_formed" => self.saw("cluster formed"),
+            "segment_sealed" => self.saw("segment sealed"),
+            "leader_segment_adopted" => self.saw("segment of the leader taken"),
+            "leader_segment_rejected" => self.saw("segment of the leader refused"),
+            "leader_segment_unavailable" => self.saw("segment of the leader unavailable"),
+            "segments_compacted" => self.saw("segments merged"),
+            "compaction_failed" => self.saw("segments not merged"),
+            "compaction_mismatch" => {
                 self.violation(format_args!("merge: {}{}", fields.message, fields.others));
             }
-            "members changed" => self.members(fields),
-            "a replica begins" => self.begins(fields),
-            "snapshot installed" => self.installed(fields),
-            "a replica has left this node" => {
+            "membership_changed" => self.members(fields),
+            "replica_started" => self.begins(fields),
+            "snapshot_installed" => self.installed(fields),
+            "replica_removed" => {
                 let (shard, id) = (fields.text("shard").unwrap_or_default(), fields.number("replica").unwrap_or(0));
                 let wrong = self.state().groups.left(&shard, id);
                 self.judged(wrong);
             }
-            "a move began" => self.began(fields),
-            "a move ended" => self.move_ended(fields),
-            "a move was given up" => self.move_cancelled(fields),
-            "a node changed" => self.node_changed(fields),
-            "stored records are damaged, other replicas are asked" => self.saw("damaged segment read elsewhere"),
-            "a snapshot is damaged and left aside" | "a snapshot of the metadata group is damaged and left aside" => {
+            "move_started" => self.began(fields),
+            "move_completed" => self.move_ended(fields),
+            "move_cancelled" => self.move_cancelled(fields),
+            "node_state_changed" => self.node_changed(fields),
+            "corrupt_segment_read" => self.saw("damaged segment read elsewhere"),
+            "snapshot_corrupt" => {
                 self.saw("snapshot left aside");
             }
-            "a part came again" => self.saw("part came again"),
-            "bulk waits for credit" => self.saw("credit stall"),
-            "the disk is full: what is not vital waits for room" => self.saw("disk full"),
+            "duplicate_part" => self.saw("part came again"),
+            "credit_exhausted" => self.saw("credit stall"),
+            "disk_full" => self.saw("disk full"),
             _ => {}
         }
         self.trace.line(format_args!("{}{}", fields.message, fields.others));
@@ -456,7 +457,7 @@ impl tracing::Subscriber for Listener {
     fn event(&self, event: &tracing::Event<'_>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        self.0.event(&fields);
+        self.0.event(event.metadata().name(), &fields);
     }
 
     fn enter(&self, _: &span::Id) {}

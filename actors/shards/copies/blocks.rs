@@ -82,7 +82,7 @@ async fn ask(site: &Site, leader: NodeId, request: BlockRequest, waiting: &Own<R
             }
             Err(error) => error.to_string(),
         };
-        tracing::debug!(shard = %request.shard, why, "the leader's segment does not come");
+        tracing::debug!(name: "leader_segment_unavailable", shard = %request.shard, why, "the leader's segment does not come");
         break;
     }
     None

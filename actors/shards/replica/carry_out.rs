@@ -87,7 +87,7 @@ impl ReplicaState {
             Effect::Role { role, term, leader } => {
                 let leader = leader.and_then(|leader| self.home(leader));
                 tracing::info!(
-                    node = self.arguments.env.node.0, shard = %self.arguments.group.shard, role = ?role, term = term.0,
+                    name: "role_changed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, role = ?role, term = term.0,
                     leader = leader.map(|node| node.0), "role changed"
                 );
                 self.publish();
@@ -102,7 +102,7 @@ impl ReplicaState {
             }
             Effect::Members { members, index } => {
                 tracing::info!(
-                    node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = index.0,
+                    name: "membership_changed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = index.0,
                     voters = ?members.voters, outgoing = ?members.outgoing, learners = ?members.learners,
                     "members changed"
                 );
@@ -145,7 +145,7 @@ impl ReplicaState {
 
     fn apply(&mut self, committed: Committed) -> Result<(), ActorError> {
         tracing::trace!(
-            node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = committed.index.0,
+            name: "entry_applied", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = committed.index.0,
             term = committed.term.0, sum = xxh3_64(&committed.payload), "applied"
         );
         let machine = self.machine.as_mut().expect("nothing is committed before the snapshot was read");

@@ -60,7 +60,7 @@ impl ReplicaState {
         match outcome {
             Ok(arrived) if needed(arrived.position) => {
                 tracing::info!(
-                    node = self.arguments.env.node.0, shard = %self.arguments.group.shard,
+                    name: "snapshot_installed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard,
                     index = arrived.position.index.0, "snapshot installed"
                 );
                 self.myself.renew("it begins anew from a snapshot that was copied");

@@ -301,7 +301,7 @@ impl ReplicaState {
         };
         let Members { voters, outgoing, learners, .. } = &options.members;
         tracing::debug!(
-            node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = machine.applied().0, ?voters,
+            name: "replica_started", node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = machine.applied().0, ?voters,
             ?outgoing, ?learners, "a replica begins"
         );
         match Core::new(options, recovered, machine.applied()) {
