@@ -1,28 +1,28 @@
-//! What each node announces to the others every few moments. The board keeps what was heard last.
+//! The status that each node sends to its peers in every handshake.
 
 use millpond::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::heads::Pressure;
 
-/// What a node announces with each hello: what it leads, its clock, where clients reach it, how short of memory it is.
+/// A node's periodic report to its peers: the shards it leads, its clock, its HTTP address and its memory pressure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Whether it may be handed more: it has room on its disk and is not about to stop.
+    /// Whether the node accepts leadership: it has free disk space and is not shutting down.
     pub may_lead: bool,
-    /// The shards it leads, one bit each, the lowest first: how a node without a replica of a shard finds its leader.
+    /// A bitmap of the shards that the node leads, lowest bit first. Nodes without a replica of a shard use it to find the leader.
     #[serde(with = "serde_bytes")]
     pub leads: Vec<u8>,
-    /// Its clock, in nanoseconds since the Unix epoch.
+    /// The node's clock, in nanoseconds since the Unix epoch.
     pub clock: i64,
-    /// Where clients reach it, `host:port`; a node that joins is in no other node's configuration.
+    /// The `host:port` at which clients reach the node. A joining node is not in the configuration of its peers.
     pub http: String,
-    /// How short of memory it is: those who lead what it follows hold writes back and cut heads for it.
+    /// The node's memory pressure. The leaders of the shards it follows use it to throttle writes and seal heads.
     pub pressure: Pressure,
 }
 
 impl Announcement {
-    /// Of these shards, by a node that does not say where clients reach it.
+    /// Creates an announcement without an HTTP address or memory pressure.
     pub fn new(may_lead: bool, clock: i64, shards: impl IntoIterator<Item = ShardId>) -> Self {
         let mut leads = Vec::new();
         for shard in shards {
@@ -33,7 +33,7 @@ impl Announcement {
         Self { may_lead, leads, clock, http: String::new(), pressure: Pressure::default() }
     }
 
-    /// Whether it leads a shard.
+    /// Returns whether the node leads `shard`.
     pub fn has(&self, shard: ShardId) -> bool {
         self.leads.get(shard.0 as usize / 8).is_some_and(|byte| byte >> (shard.0 % 8) & 1 == 1)
     }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_tells_which_shards_it_leads_and_where_clients_reach_it() {
+    fn an_announcement_survives_a_round_trip() {
         let leads = Announcement::new(true, 5, [ShardId(0), ShardId(9)]);
         let said = Announcement {
             http: "10.0.0.4:3100".to_owned(),

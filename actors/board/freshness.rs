@@ -1,7 +1,7 @@
-//! How recently this node confirmed that its cluster state is current, and what that means for tokens.
+//! Tracks when this node last confirmed that its cluster state is current, which decides whether it can check tokens.
 //!
-//! A node that has not caught up with the metadata group may lack a token, and one that is cut off may have missed a revocation. So
-//! tokens are judged only by a state that was current within `limits::TOKEN_LEASE`. `metadata/confirm.rs` renews the confirmation.
+//! A node that has not caught up with the metadata group may lack a token, and a partitioned node may have missed a revocation. So
+//! tokens are checked only against a state that was current within `limits::TOKEN_LEASE`. The metadata actor renews the confirmation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,83 +10,88 @@ use millpond::limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Board;
+use super::cluster::ClusterView;
 
 /// A successful check of the cluster state against the leader of the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Confirmation {
-    /// When this node asked. It has applied everything that the leader had applied by then.
+    /// When this node sent the request. It has applied everything that the leader had applied by then.
     pub asked: Instant,
     /// When a majority last acknowledged that leader. Every command committed before this is applied here.
     pub as_of: Instant,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Freshness {
+/// The lease under which this node checks tokens against its own view of the cluster.
+#[derive(Debug)]
+pub struct Freshness {
+    cluster: ClusterView,
     last: watch::Sender<Option<Confirmation>>,
-    /// Whether a request waits for the next confirmation.
+    /// Whether a request is waiting for the next confirmation.
     wanted: AtomicBool,
     /// Whether this node authenticates its clients.
     required: AtomicBool,
 }
 
-impl Board {
-    /// Marks this node as one that authenticates its clients: it is not ready while it cannot judge tokens.
-    pub fn require_fresh_state(&self) {
-        self.seen.freshness.required.store(true, Ordering::Relaxed);
+impl Freshness {
+    pub(super) fn new(cluster: ClusterView) -> Self {
+        Self { cluster, last: watch::Sender::default(), wanted: AtomicBool::new(false), required: AtomicBool::new(false) }
     }
 
-    pub(super) fn lacks_required_state(&self) -> bool {
-        self.seen.freshness.required.load(Ordering::Relaxed) && !self.is_fresh()
+    /// Makes readiness depend on a fresh cluster state. For nodes that authenticate their clients.
+    pub fn require(&self) {
+        self.required.store(true, Ordering::Relaxed);
     }
 
-    /// The latest confirmation.
-    pub fn confirmation(&self) -> Option<Confirmation> {
-        *self.seen.freshness.last.borrow()
+    pub(super) fn blocks_readiness(&self) -> bool {
+        self.required.load(Ordering::Relaxed) && !self.is_fresh()
     }
 
-    /// Whether the cluster state is recent enough to judge tokens.
-    pub fn is_fresh(&self) -> bool {
-        self.confirmation().is_some_and(|last| last.as_of.elapsed() < limits::TOKEN_LEASE)
+    pub fn last_confirmation(&self) -> Option<Confirmation> {
+        *self.last.borrow()
     }
 
-    /// Whether to ask for a confirmation now. A cluster without authentication and tokens needs none.
+    /// Returns whether the cluster state is recent enough to check tokens.
+    fn is_fresh(&self) -> bool {
+        self.last_confirmation().is_some_and(|last| last.as_of.elapsed() < limits::TOKEN_LEASE)
+    }
+
+    /// Returns whether to request a confirmation now, and clears the demand of [`Self::catch_up`]. A cluster without authentication
+    /// and tokens needs no confirmations.
     pub fn take_confirmation_due(&self) -> bool {
-        let Freshness { wanted, required, .. } = &self.seen.freshness;
-        let is_used = required.load(Ordering::Relaxed) || self.cluster().borrow().access().tokens().next().is_some();
-        // A node that has begun goes on: if it leads, the others take over the age of its confirmation.
-        let is_due = self.confirmation().map_or(is_used, |last| last.asked.elapsed() >= limits::STATE_CONFIRM_EVERY);
-        wanted.swap(false, Ordering::Relaxed) || is_due
+        let is_used = self.required.load(Ordering::Relaxed) || self.cluster.borrow().access().tokens().next().is_some();
+        // Once a node has started to confirm, it continues: if it is the leader, its peers inherit the age of its confirmation.
+        let is_due =
+            self.last_confirmation().map_or(is_used, |last| last.asked.elapsed() >= limits::STATE_CONFIRM_EVERY);
+        self.wanted.swap(false, Ordering::Relaxed) || is_due
     }
 
-    /// Publishes a confirmation.
-    pub fn confirmed(&self, new: Confirmation) {
-        self.seen.freshness.last.send_modify(|last| {
-            // A new leader may vouch for an earlier time than the previous one did.
+    pub fn record_confirmation(&self, new: Confirmation) {
+        self.last.send_modify(|last| {
+            // A new leader may report an earlier time than the previous leader did.
             let as_of = last.map_or(new.as_of, |last| last.as_of.max(new.as_of));
             *last = Some(Confirmation { as_of, ..new });
         });
     }
 
     /// Waits until this node has applied everything that the leader of the metadata group had applied at the time of the call.
-    /// Never returns on a node that is cut off.
+    /// Does not return while the node is partitioned.
     pub async fn catch_up(&self) {
-        let (since, mut last) = (Instant::now(), self.seen.freshness.last.subscribe());
-        self.seen.freshness.wanted.store(true, Ordering::Relaxed);
-        // The board holds the sender, so the channel stays open.
+        let (since, mut last) = (Instant::now(), self.last.subscribe());
+        self.wanted.store(true, Ordering::Relaxed);
+        // `self` holds the sender, so the channel stays open.
         drop(last.wait_for(|last| last.is_some_and(|last| last.asked >= since)).await);
     }
 
-    /// The holder of a token of this cluster. `now` is in nanoseconds since the Unix epoch.
+    /// Returns the holder of a token of this cluster. `now` is in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// `Stale` if the cluster state is too old to tell; otherwise why the token is not valid.
+    /// `Stale` if the cluster state is too old to check the token; otherwise the reason why the token is invalid.
     pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Identity, AccessError> {
         // The confirmation is read first, so the state that is read next is at least as new.
         if !self.is_fresh() {
             return Err(AccessError::Stale);
         }
-        self.cluster().borrow().access().identify(hash, now)
+        self.cluster.borrow().access().identify(hash, now)
     }
 }
 
@@ -102,24 +107,24 @@ mod tests {
     use crate::board::tests::board;
 
     #[tokio::test(start_paused = true)]
-    async fn tokens_are_judged_only_while_the_last_confirmation_is_within_the_lease() {
+    async fn tokens_are_checked_only_while_the_last_confirmation_is_within_the_lease() {
         let board = board();
-        let judged = || board.identify(&TokenHash([1; 32]), 0).unwrap_err();
-        assert_eq!(judged(), AccessError::Stale);
+        let error = || board.identify(&TokenHash([1; 32]), 0).unwrap_err();
+        assert_eq!(error(), AccessError::Stale);
         let as_of = Instant::now();
         advance(limits::TOKEN_LEASE - Duration::from_millis(1)).await;
         board.confirmed(Confirmation { asked: Instant::now(), as_of });
-        assert_eq!(judged(), AccessError::Unknown);
+        assert_eq!(error(), AccessError::Unknown);
         advance(Duration::from_millis(1)).await;
-        assert_eq!(judged(), AccessError::Stale);
+        assert_eq!(error(), AccessError::Stale);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn catching_up_asks_for_a_confirmation_and_ignores_one_that_was_asked_for_earlier() {
+    async fn catching_up_requests_a_confirmation_and_ignores_one_requested_earlier() {
         let (board, earlier) = (board(), Instant::now());
         assert!(!board.take_confirmation_due(), "nothing uses tokens");
         advance(Duration::from_millis(1)).await;
-        let mut catching_up = pin!(board.catch_up());
+        let mut catching_up = pin!(board.freshness().catch_up());
         assert!(poll!(&mut catching_up).is_pending());
         board.confirmed(Confirmation { asked: earlier, as_of: earlier });
         assert!(poll!(&mut catching_up).is_pending() && board.take_confirmation_due());

@@ -1,16 +1,15 @@
-//! How a node keeps the heads of its shards within its memory: which heads are cut, and how long writes are held back.
+//! Backpressure for heads: decides which heads to seal and how long to delay writes, so that a node stays within its memory.
 //!
-//! A head is the part of a shard that is in no segment yet. It is *unsealed* until it is cut, and *sealing* until a durable snapshot
-//! names its segment. Each of the two has a budget:
-//! - Past the budget of unsealed bytes the fullest heads are cut.
-//! - Past that of sealing bytes no further head is cut for want of memory: it would only wait.
-//! - Past both, sealing is slower than ingest, and writes are held back, the longer the further.
+//! A head holds the records of a shard that are not in a segment yet. Records are *unsealed* until a seal starts, and then *sealing* until
+//! a durable snapshot lists their segment. Each of the two has a limit:
+//! - Above the limit for unsealed bytes, the largest heads are sealed.
+//! - Above the limit for sealing bytes, memory pressure starts no further seal, because it would only queue.
+//! - Above both, sealing is slower than ingest. Writes are delayed in proportion to the excess.
 //!
-//! The leader of a shard holds writes back for the fullest node that has a replica of it. A follower cannot: it would refuse
-//! what it leads itself, to make room for what others go on to send it.
+//! A shard's leader throttles writes on behalf of the replica node with the most pressure. A follower cannot do so: it could only refuse
+//! writes to the shards it leads, while other leaders keep sending it more.
 //!
-//! Idempotency keys have a budget of their own. Everything here is a function of what a node knows of its replicas. It knows no
-//! actors and asks no clock.
+//! Idempotency keys have a separate limit. This module is pure: it uses no actors and reads no clock.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -22,88 +21,87 @@ use millpond::shard::Taken;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// What the heads of a node may take, in raw bytes.
+/// The size limits for all heads of a node. `unsealed` and `sealing` are in raw bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     unsealed: u64,
     sealing: u64,
-    /// Bytes in memory that all heads may take where nothing more fits.
+    /// The hard limit on the memory of all heads.
     memory: u64,
-    /// Bytes in memory for the idempotency keys of all replicas.
+    /// The memory limit for the idempotency keys of all replicas.
     keys: u64,
 }
 
-/// The head of one replica on this node.
+/// The size of one local replica's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The shard.
     pub shard: ShardId,
-    /// Whether this node leads it, and so may have it cut.
+    /// Whether this node leads the shard. Only the leader can start a seal.
     pub led: bool,
-    /// What no seal has cut yet, as [`Budget::weigh`] says.
+    /// The unsealed bytes, weighted by [`Budget::weigh`].
     pub unsealed: u64,
-    /// What is cut and in no registered segment.
+    /// The bytes that are being sealed and are not in a registered segment yet.
     pub sealing: u64,
-    /// Whether another node that holds the shard asks for heads to be cut.
+    /// Whether another node with a replica of the shard has requested seals.
     pub asked: bool,
 }
 
-/// The heads of a node together.
+/// The total size of all heads on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Heads {
-    /// Replicas of shards.
+    /// The number of local shard replicas.
     pub replicas: u64,
-    /// What they weigh, unsealed and sealing, as [`Budget::weigh`] says.
+    /// Unsealed and sealing bytes, weighted by [`Budget::weigh`].
     pub bytes: u64,
-    /// Of them those that no seal has cut yet.
+    /// The part of `bytes` that is unsealed.
     pub unsealed: u64,
-    /// How far the fullest other node that holds the shard in question is past its budgets, as [`Budget::excess`] says there.
+    /// The highest [`Budget::excess`] among the other nodes that hold the shard being written.
     pub elsewhere: u64,
 }
 
-/// How short of memory a node is, as it tells those that lead what it follows.
+/// A node's memory pressure, as announced to the leaders of the shards it follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pressure {
-    /// As [`Budget::excess`] says.
+    /// See [`Budget::excess`].
     pub excess: u64,
-    /// Its unsealed heads are past their budget, and it cannot have those cut that others lead.
+    /// Whether the node requests seals: its unsealed heads exceed their limit, and it cannot seal the shards that others lead.
     pub asks: bool,
 }
 
-/// Whether a shard takes what it is sent.
+/// The throttle's decision for one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// At once.
     Now,
-    /// After a while.
+    /// The write is accepted after this delay.
     After(Duration),
-    /// Not now: nothing of it is kept.
+    /// The write is refused and nothing of it is stored.
     Refused,
 }
 
 impl Budget {
-    /// So many unsealed bytes, and so many that are being sealed; of the latter no more than of the former count. Together heads take
-    /// no more than the plan has for them in memory.
+    /// Creates the limits. `sealing` is capped at `unsealed`. The memory limits come from `plan`.
     pub fn new(unsealed: u64, sealing: u64, plan: &MemoryPlan) -> Self {
         Self { unsealed, sealing: sealing.min(unsealed), memory: plan.heads, keys: plan.keys }
     }
 
-    /// How many idempotency keys one of so many replicas keeps; `None` where its keys, which take so much memory, have room. A quarter
-    /// more than must go does, so that this is not asked again at once.
+    /// Returns how many of its `keys`, which use `memory` bytes, one of `replicas` replicas should keep, or `None` if they are within its
+    /// share. The result is a quarter below the share, so that the next trim is not due at once.
     pub fn keys_to_keep(&self, replicas: u64, keys: u64, memory: u64) -> Option<u64> {
         let part = self.keys / replicas.max(1);
         (memory > part).then(|| part_of(keys, part, memory) / 4 * 3)
     }
 
-    /// What counts of a head: the bytes of its lines, or more where it takes more of the memory than of the other budgets.
+    /// Returns the size that counts against the limits: the raw bytes of the head, or its memory use scaled to the same limits if that is
+    /// larger.
     pub fn weigh(&self, taken: Taken) -> u64 {
         taken.raw.max(part_of(self.unsealed + 2 * self.sealing, taken.memory, self.memory))
     }
 
-    /// The shards whose heads are to be cut now: the fullest first that this node leads and that are not being sealed, until
-    /// the rest is within the budget, those fuller than their part of it that another node asks for, and not more than this
-    /// node's part of what may be sealing. What others lead does not use that part up: they would keep this node's heads from
-    /// ever being cut.
+    /// Returns the shards whose heads should be sealed now, largest first.
+    ///
+    /// Only shards that this node leads and is not already sealing qualify. They are chosen until the unsealed total is within its limit. A
+    /// head above its equal share is also chosen if a peer has requested seals. The choice stops at this node's share of the sealing limit.
+    /// Seals of shards led elsewhere do not count against that share, or they could starve this node's own heads.
     pub fn cut(&self, heads: &[Head]) -> Vec<ShardId> {
         let mut unsealed: u64 = heads.iter().map(|head| head.unsealed).sum();
         let mut led: Vec<&Head> = heads.iter().filter(|head| head.led).collect();
@@ -123,25 +121,24 @@ impl Budget {
         due.map(|head| head.shard).collect()
     }
 
-    /// Whether heads fill: what can wait, such as merging, waits until they do not.
+    /// Returns whether unsealed heads use more than half of their limit. Background work such as compaction then waits.
     pub fn fills(&self, heads: Heads) -> bool {
         heads.unsealed > self.unsealed / 2
     }
 
-    /// What a node whose heads are these tells the others.
+    /// Returns the pressure to announce to peers.
     pub fn pressure(&self, heads: Heads) -> Pressure {
         Pressure { excess: self.excess(heads), asks: heads.unsealed > self.unsealed }
     }
 
-    /// How far all heads are past both budgets, as a part of the way to where nothing more fits, in millionths; 0 while
-    /// nothing is held back.
+    /// Returns how far the heads exceed both limits, in millionths of the distance to the hard limit. At 0, writes are not throttled.
     fn excess(&self, heads: Heads) -> u64 {
         let over = heads.bytes.saturating_sub(self.unsealed + self.sealing).min(self.sealing);
         part_of(MILLION, over, self.sealing)
     }
 
-    /// Whether a shard whose head has `own` bytes is refused what it is sent. A shard that holds no more than its part of the
-    /// budget is not: what fills the memory may be led by other nodes, and while those go on it would take nothing.
+    /// Returns whether writes to a shard whose head has `own` bytes are refused. A shard within its equal share is never refused: shards
+    /// led by other nodes may be filling the memory, and would otherwise starve it.
     fn refuses(&self, heads: Heads, own: u64) -> bool {
         heads.bytes > self.unsealed + 2 * self.sealing && own > part_of(self.unsealed, 1, heads.replicas)
     }
@@ -149,22 +146,21 @@ impl Budget {
 
 const MILLION: u64 = 1_000_000;
 
-/// `whole * of / all`, or all of it where there is nothing to divide by.
+/// Returns `whole * of / all`, treating an `all` of 0 as 1.
 fn part_of(whole: u64, of: u64, all: u64) -> u64 {
     let part = u128::from(whole) * u128::from(of) / u128::from(all.max(1));
     u64::try_from(part).unwrap_or(u64::MAX)
 }
 
-/// Holds back what is sent to one shard: entries pass one after the other, as far apart as their bytes and the excess of the
-/// node's heads ask for.
+/// Throttles the writes to one shard. Entries are spaced by a delay that grows with their size and with the node's excess.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    /// When the next may pass.
+    /// The earliest time at which the next entry is admitted.
     free: Option<Instant>,
 }
 
 impl Pace {
-    /// Whether an entry of so many bytes passes now; `own` are the bytes of the shard's own head.
+    /// Decides when to admit an entry of `bytes` bytes. `own` is the size of the shard's own head.
     pub fn admit(&mut self, now: Instant, bytes: u64, own: u64, heads: Heads, budget: Budget) -> Admission {
         if budget.refuses(heads, own) {
             return Admission::Refused;
@@ -179,7 +175,7 @@ impl Pace {
         if wait > limits::HELD_BACK_MAX {
             return Admission::Refused;
         }
-        // All replicas of the node share what it takes: the shards that others lead are paced there.
+        // All replicas on the node share its rate. Shards led by other nodes are throttled by their leaders.
         let of_node = u128::from(bytes) * u128::from(heads.replicas.max(1));
         let nanos = of_node * u128::from(excess) * 1_000 / u128::from(limits::HELD_BACK_BYTES_PER_SECOND);
         self.free =
@@ -195,7 +191,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const BUDGET: Budget = Budget { unsealed: 128 * MIB, sealing: 64 * MIB, memory: 128 * MIB, keys: 32 * MIB };
 
-    /// A head in MiB.
+    /// Returns a head with sizes in MiB.
     fn head(shard: u32, led: bool, unsealed: u64, sealing: u64) -> Head {
         Head { shard: ShardId(shard), led, unsealed: unsealed * MIB, sealing: sealing * MIB, asked: false }
     }
@@ -209,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_cut_within_the_budget_whatever_is_being_sealed() {
+    fn nothing_is_sealed_within_the_limit_regardless_of_running_seals() {
         assert_eq!(cut(&[]), [0_u32; 0]);
         assert_eq!(cut(&[head(0, true, 64, 0), head(1, true, 64, 0)]), [0_u32; 0]);
         assert_eq!(cut(&[head(0, true, 64, 60), head(1, true, 60, 0), head(2, false, 0, 90)]), [0_u32; 0]);
     }
 
     #[test]
-    fn the_fullest_heads_are_cut_until_the_rest_is_within_the_budget() {
+    fn the_largest_heads_are_sealed_until_the_rest_is_within_the_limit() {
         assert_eq!(cut(&[head(0, true, 20, 0), head(1, true, 70, 0), head(2, true, 40, 0)]), [1]);
         assert_eq!(cut(&[head(0, true, 50, 0), head(1, true, 55, 0), head(2, true, 120, 0)]), [2]);
         let many: Vec<Head> = (0..10).map(|shard| head(shard, true, 15 + u64::from(shard % 2), 0)).collect();
@@ -224,25 +220,25 @@ mod tests {
     }
 
     #[test]
-    fn a_head_that_is_being_sealed_or_that_another_node_leads_is_passed_over() {
+    fn a_head_that_is_being_sealed_or_is_led_elsewhere_is_skipped() {
         assert_eq!(cut(&[head(0, true, 90, 1), head(1, false, 95, 0), head(2, true, 10, 0)]), [2]);
         assert_eq!(cut(&[head(0, true, 90, 1), head(1, false, 95, 0), head(2, true, 0, 0)]), [0_u32; 0]);
     }
 
     #[test]
-    fn no_more_is_cut_than_may_be_sealing_but_one_head_always() {
+    fn the_sealing_limit_stops_new_seals_but_always_allows_one() {
         assert_eq!(cut(&[head(0, true, 10, 64), head(1, true, 150, 0)]), [0_u32; 0]);
         assert_eq!(cut(&[head(0, true, 10, 63), head(1, true, 150, 0)]), [1]);
         assert_eq!(cut(&[head(0, true, 200, 0), head(1, true, 199, 0)]), [0]);
-        // One of four replicas is led here: a quarter of the budget.
+        // This node leads one of four replicas, so its share is a quarter of the limit.
         let quarter = [head(0, true, 1, 0), head(1, false, 60, 90), head(2, false, 60, 90), head(3, false, 60, 0)];
-        assert_eq!(cut(&quarter), [0], "what others seal does not keep it from being cut");
+        assert_eq!(cut(&quarter), [0], "seals of shards led elsewhere do not block this one");
         let two = [head(0, true, 100, 0), head(1, true, 90, 32), head(2, false, 0, 0), head(3, false, 0, 0)];
         assert_eq!(cut(&two), [0_u32; 0]);
     }
 
     #[test]
-    fn a_head_fuller_than_its_part_is_cut_for_another_node_that_asks() {
+    fn a_head_above_its_share_is_sealed_when_a_peer_requests_it() {
         let asked = |shard, led, unsealed, sealing| Head { asked: true, ..head(shard, led, unsealed, sealing) };
         assert_eq!(
             cut(&[head(0, true, 40, 0), asked(1, true, 35, 0), asked(2, true, 30, 0), head(3, true, 1, 0)]),
@@ -259,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_asks_for_cuts_past_the_budget_of_what_is_unsealed() {
+    fn a_node_requests_seals_above_the_unsealed_limit() {
         let told = |unsealed, bytes| BUDGET.pressure(Heads { unsealed: unsealed * MIB, ..heads(bytes) });
         assert_eq!(told(128, 192), Pressure::default());
         assert_eq!(told(129, 192), Pressure { excess: 0, asks: true });
@@ -267,14 +263,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_held_back_while_the_heads_are_within_both_budgets() {
+    fn writes_are_not_throttled_within_both_limits() {
         let (mut pace, now) = (Pace::default(), Instant::now());
         for _ in 0..1_000 {
             assert_eq!(pace.admit(now, 512 << 10, 100 * MIB, heads(192), BUDGET), Admission::Now);
         }
     }
 
-    /// Bytes that one shard takes in ten seconds, pressed as fast as it goes by many who try again each 10 ms.
+    /// Returns the bytes that one shard accepts in ten seconds from clients that saturate it and retry every 10 ms.
     fn taken(heads: Heads, own: u64) -> u64 {
         let (mut pace, began, mut taken) = (Pace::default(), Instant::now(), 0);
         for at in 0..1_000 {
@@ -287,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_takes_the_less_the_further_the_heads_are_past_the_budgets() {
+    fn throughput_falls_as_the_excess_grows() {
         let at_bound = 10 * limits::HELD_BACK_BYTES_PER_SECOND / 4;
         let near = |taken: u64, expected: u64| taken.abs_diff(expected) < expected / 5;
         assert!(near(taken(heads(256), 200 * MIB), at_bound));
@@ -295,8 +291,8 @@ mod tests {
         assert!(near(taken(heads(200), 200 * MIB), 8 * at_bound));
     }
 
-    /// The longest that any of 16 shards takes nothing, each pressed by two writers for a minute, where the fullest head is
-    /// sealed at so many MiB a second.
+    /// Returns the longest write stall of any of 16 shards, each with two writers for a minute, while the largest head is sealed at
+    /// `sealed` MiB/s.
     fn longest_pause(sealed: u64) -> Duration {
         const STEP: Duration = Duration::from_millis(10);
         let began = Instant::now();
@@ -319,7 +315,7 @@ mod tests {
                 longest = longest.max(now + wait - std::mem::replace(&mut taken[shard], now + wait));
             }
             if heads.iter().sum::<u64>() > 128 * MIB {
-                let fullest = heads.iter_mut().max().expect("there are some");
+                let fullest = heads.iter_mut().max().expect("there are 16 heads");
                 *fullest = fullest.saturating_sub(sealed * MIB / 100);
             }
         }
@@ -327,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_settle_where_what_is_taken_is_what_is_sealed() {
+    fn ingest_settles_at_the_sealing_rate_without_long_stalls() {
         for sealed in [5, 10, 20, 50, 200] {
             let pause = longest_pause(sealed);
             assert!(pause <= 2 * limits::HELD_BACK_MAX, "{pause:?} where {sealed} MiB/s are sealed");
@@ -335,17 +331,17 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_is_held_back_for_the_fullest_node_that_holds_it() {
+    fn a_shard_is_throttled_for_the_replica_node_with_the_most_pressure() {
         let at_bound = taken(heads(256), 0);
         let with = |mib, elsewhere| taken(Heads { elsewhere, ..heads(mib) }, 200 * MIB);
         assert_eq!(with(10, MILLION), at_bound);
-        assert_eq!(with(10, u64::MAX), at_bound, "what another node says is not trusted further");
+        assert_eq!(with(10, u64::MAX), at_bound, "a peer's excess is capped");
         assert_eq!((with(224, MILLION), with(256, MILLION / 2)), (at_bound, at_bound));
         assert_eq!(with(10, MILLION / 2), taken(heads(224), 0));
     }
 
     #[test]
-    fn past_the_bound_a_shard_takes_nothing_unless_it_holds_less_than_its_part() {
+    fn above_the_hard_limit_only_shards_within_their_share_accept_writes() {
         let at_bound = taken(heads(256), 0);
         assert_eq!(taken(heads(257), 33 * MIB), 0);
         assert_eq!(taken(heads(257), 32 * MIB), at_bound);
@@ -353,13 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn who_is_held_back_passes_in_turn_and_not_after_long() {
+    fn throttled_writes_are_admitted_in_order_with_a_bounded_delay() {
         let (mut pace, now) = (Pace::default(), Instant::now());
         let mut last = Duration::ZERO;
         assert_eq!(pace.admit(now, 16 << 10, 0, heads(224), BUDGET), Admission::Now);
         loop {
             match pace.admit(now, 16 << 10, 0, heads(224), BUDGET) {
-                Admission::Now => panic!("two at once"),
+                Admission::Now => panic!("two throttled writes were admitted at the same time"),
                 Admission::After(wait) => {
                     assert!(wait > last && wait <= limits::HELD_BACK_MAX, "{wait:?} after {last:?}");
                     last = wait;
@@ -369,25 +365,25 @@ mod tests {
         }
         assert!(last > limits::HELD_BACK_MAX / 2);
         assert_eq!(pace.admit(now, 16 << 10, 0, heads(192), BUDGET), Admission::Now, "the heads have shrunk");
-        assert_eq!(pace.admit(now, 16 << 10, 0, heads(224), BUDGET), Admission::Now, "nobody waits any more");
+        assert_eq!(pace.admit(now, 16 << 10, 0, heads(224), BUDGET), Admission::Now, "the queue of delayed writes was reset");
     }
 
     #[test]
-    fn a_head_weighs_the_more_of_its_lines_and_of_what_it_takes_in_memory() {
+    fn a_head_counts_as_the_larger_of_its_raw_size_and_scaled_memory() {
         let weigh = |raw, memory| BUDGET.weigh(Taken { raw: raw * MIB, memory: memory * MIB }) / MIB;
         assert_eq!((weigh(100, 15), weigh(100, 50), weigh(10, 64)), (100, 100, 128));
-        assert_eq!(weigh(10, 128), 256, "here nothing more fits");
+        assert_eq!(weigh(10, 128), 256, "this is the hard limit");
     }
 
     #[test]
-    fn keys_that_take_more_than_their_part_are_cut_to_less_than_it() {
+    fn keys_above_their_share_are_trimmed_to_below_it() {
         assert_eq!(BUDGET.keys_to_keep(16, 40_000, 2 * MIB), None);
         assert_eq!(BUDGET.keys_to_keep(16, 80_000, 4 * MIB), Some(30_000));
-        assert_eq!(BUDGET.keys_to_keep(0, 80_000, 4 * MIB), None, "one replica may have all of it");
+        assert_eq!(BUDGET.keys_to_keep(0, 80_000, 4 * MIB), None, "a single replica may use the whole limit");
     }
 
     #[test]
-    fn a_budget_of_nothing_holds_back_and_divides_by_nothing() {
+    fn zero_limits_refuse_writes_without_dividing_by_zero() {
         let budget = Budget { unsealed: 0, sealing: 0, memory: 0, keys: 0 };
         let nobody = Heads::default();
         assert_eq!(Pace::default().admit(Instant::now(), 1, 0, nobody, budget), Admission::Now);

@@ -1,4 +1,4 @@
-//! How a replica stands on this node, as it last published it.
+//! The status that a local replica publishes about itself.
 
 use millpond::consensus::Role;
 use millpond::entry::Members;
@@ -6,107 +6,99 @@ use millpond::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
 use millpond::shard::Taken;
 use serde::{Deserialize, Serialize};
 
-/// How far a replica's actor is in its life.
+/// The lifecycle phase of a replica's actor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// No replica of this shard runs here.
+    /// No replica of this shard runs on this node.
     #[default]
     Absent,
-    /// It reads its snapshot and its log.
+    /// The replica is loading its snapshot and Raft log.
     Recovering,
-    /// It takes part in its group.
+    /// The replica takes part in its Raft group.
     Serving,
-    /// Its actor has ended and is started again, at once or later; the tree says why.
+    /// The actor has stopped and will be restarted, possibly after a delay. The supervision tree shows the reason.
     Down,
 }
 
-/// One peer replica as its leader sees it.
+/// The leader's view of one follower.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follower {
-    /// The replica.
     pub replica: ReplicaId,
-    /// Whether it only follows and does not vote.
+    /// Whether the replica is a non-voting learner.
     pub learner: bool,
-    /// Whether it is as far as the leader, but for what is on its way.
+    /// Whether the follower has all entries except those in flight.
     pub caught_up: bool,
-    /// The node that holds it.
     pub node: NodeId,
-    /// The highest index it is known to have persisted.
+    /// The highest index that the follower is known to have persisted.
     pub matched: Index,
-    /// Whether it has answered lately.
+    /// Whether the follower has responded recently.
     pub active: bool,
-    /// Whether it needs entries that the leader's log no longer holds.
+    /// Whether the follower needs entries that were trimmed from the leader's Raft log.
     pub needs_snapshot: bool,
 }
 
-/// The state of one replica on this node, as it last published it.
+/// The last published status of one local replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// The shard.
     pub shard: ShardId,
-    /// The replica, if one was placed here.
+    /// The id of the local replica, if the shard has one on this node.
     pub replica: Option<ReplicaId>,
-    /// How far its actor is.
     pub phase: Phase,
-    /// Its role in its group.
     pub role: Role,
-    /// Its term.
     pub term: Term,
-    /// The node whose replica leads, as far as this node knows.
+    /// The leader's node, if known.
     pub leader: Option<NodeId>,
-    /// Everything through it left the log.
+    /// The last index that was removed from the Raft log.
     pub trimmed: Index,
-    /// Everything through it is in registered segments.
+    /// The last index whose records are in registered segments.
     pub sealed: Index,
-    /// Everything through it was applied.
     pub applied: Index,
-    /// Everything through it is committed.
     pub committed: Index,
-    /// Everything through it is on this node's disk.
+    /// The last index that is durable on this node's disk.
     pub persisted: Index,
-    /// The last entry.
+    /// The index of the last entry in the Raft log.
     pub appended: Index,
-    /// The lowest offset that retention has left.
+    /// The lowest offset that retention has not deleted.
     pub first_offset: Offset,
-    /// The offset that the next record gets.
+    /// The offset of the next record to be appended.
     pub next_offset: Offset,
-    /// Raw bytes of applied records that are in no registered segment.
+    /// Raw bytes of applied records that are not yet in a registered segment.
     pub head_bytes: u64,
-    /// Of them those that no seal has cut yet.
+    /// The part of `head_bytes` that is not being sealed yet.
     pub unsealed_bytes: u64,
-    /// What all of these take in memory.
+    /// The memory used by the records in `head_bytes`.
     #[serde(default)]
     pub head_memory: u64,
-    /// What those take that no seal has cut yet.
+    /// The memory used by the records in `unsealed_bytes`.
     #[serde(default)]
     pub unsealed_memory: u64,
-    /// Registered segments.
+    /// The number of registered segments.
     pub segments: usize,
-    /// Bytes of their files.
+    /// The total size of the segment files.
     pub segment_bytes: u64,
-    /// The members of its group, as far as it has applied its log.
+    /// The members of the Raft group, as of the last applied entry.
     pub members: Members,
-    /// Segments that retention removed here since the replica was started.
+    /// The number of segments that retention has deleted since the replica started.
     pub dropped_segments: u64,
-    /// Bytes of their files.
+    /// The total size of the deleted segment files.
     pub dropped_bytes: u64,
-    /// The other replicas, where this one leads.
+    /// The other replicas, if this one is the leader.
     pub followers: Vec<Follower>,
 }
 
 impl Standing {
-    /// What its head takes.
+    /// Returns the size of the whole head.
     pub fn head(&self) -> Taken {
         Taken { raw: self.head_bytes, memory: self.head_memory }
     }
 
-    /// What the part of it takes that no seal has cut yet.
+    /// Returns the size of the part of the head that is not being sealed yet.
     pub fn unsealed(&self) -> Taken {
         Taken { raw: self.unsealed_bytes, memory: self.unsealed_memory }
     }
 
-    /// A shard of which nothing is known yet.
+    /// Returns the status of a shard that has no local replica and no known leader.
     pub fn unknown(shard: ShardId) -> Self {
         Self {
             shard,

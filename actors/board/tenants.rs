@@ -1,4 +1,4 @@
-//! What tenants may still send to this node: their limits are the cluster's, and what other nodes let in counts as well.
+//! Ingest rate limits of tenants. A limit applies to the whole cluster, so nodes exchange how much each of them has admitted.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,120 +12,109 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Board;
+use super::cluster::ClusterView;
 
-/// What nodes have let in of tenants whose rate is bounded, as one of them knows it.
+/// The bytes that each node has admitted for rate-limited tenants, as known to one node.
 pub type Usage = Vec<Used>;
 
-/// What one node has let in of a tenant during the life of its process.
+/// The bytes that one node has admitted for one tenant since its process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Used {
-    /// The XXH3 of the tenant's name.
+    /// The XXH3 hash of the tenant's name.
     pub tenant: u64,
-    /// The node.
     pub node: NodeId,
-    /// Its life.
     pub boot: Boot,
-    /// Bytes.
     pub bytes: u64,
 }
 
-/// What is known of tenants whose rate is bounded.
+/// The rate limiter for all tenants on this node.
 #[derive(Debug)]
-pub(super) struct Tenants {
-    began: Instant,
-    known: Mutex<Known>,
+pub struct TenantRates {
+    node: NodeId,
+    cluster: ClusterView,
+    started: Instant,
+    state: Mutex<RateState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    /// By the hash of the name, with the time of the last record.
+struct RateState {
+    /// Each tenant's allowance and the time of its last write, by the hash of its name.
     allowances: BTreeMap<u64, (Allowance, Duration)>,
-    /// The life in which each node was heard of last.
+    /// The last reported boot of each node.
     nodes: BTreeMap<NodeId, Boot>,
 }
 
-impl Default for Tenants {
-    fn default() -> Self {
-        Self { began: Instant::now(), known: Mutex::default() }
-    }
-}
-
-impl Tenants {
-    /// The lock is held for a few additions.
-    fn locked(&self) -> (Duration, MutexGuard<'_, Known>) {
-        (self.began.elapsed(), self.known.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-impl Known {
-    fn of(&mut self, tenant: u64, now: Duration, rate: Rate) -> &mut (Allowance, Duration) {
+impl RateState {
+    fn allowance(&mut self, tenant: u64, now: Duration, rate: Rate) -> &mut (Allowance, Duration) {
         self.allowances.entry(tenant).or_insert_with(|| (Allowance::new(now, rate), now))
     }
 }
 
-/// The rates that are bounded, by the hash of the tenant's name.
+/// Returns the rates of all rate-limited tenants, by the hash of the tenant's name.
 fn rates(cluster: &Cluster) -> BTreeMap<u64, Rate> {
-    let bounded = cluster.access().tenants().iter().filter_map(|(name, limits)| Some((name, limits.rate()?)));
-    bounded.map(|(name, rate)| (xxh3_64(name.as_bytes()), rate)).collect()
+    let limited = cluster.access().tenants().iter().filter_map(|(name, limits)| Some((name, limits.rate()?)));
+    limited.map(|(name, rate)| (xxh3_64(name.as_bytes()), rate)).collect()
 }
 
-impl Board {
-    /// What a tenant may use.
-    pub fn limits_of(&self, tenant: &str) -> TenantLimits {
-        self.cluster().borrow().access().tenants().get(tenant).copied().unwrap_or_default()
+impl TenantRates {
+    pub(super) fn new(node: NodeId, cluster: ClusterView) -> Self {
+        Self { node, cluster, started: Instant::now(), state: Mutex::default() }
     }
 
-    /// Whether anything of a tenant may come now.
-    ///
-    /// # Errors
-    /// How long it has to wait.
-    pub fn may_send(&self, tenant: &str) -> Result<(), Duration> {
-        let Some(rate) = self.limits_of(tenant).rate() else { return Ok(()) };
-        let (now, mut known) = self.seen.tenants.locked();
-        known.of(xxh3_64(tenant.as_bytes()), now, rate).0.waits(now, rate).map_or(Ok(()), Err)
+    /// Returns the limiter's current time and its locked state.
+    fn lock(&self) -> (Duration, MutexGuard<'_, RateState>) {
+        (self.started.elapsed(), self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Lets so many bytes of a tenant in.
-    ///
-    /// # Errors
-    /// How long it has to wait.
-    pub fn sends(&self, tenant: &str, bytes: u64) -> Result<(), Duration> {
-        let Some(rate) = self.limits_of(tenant).rate() else { return Ok(()) };
-        let (now, mut known) = self.seen.tenants.locked();
-        let (allowance, last) = known.of(xxh3_64(tenant.as_bytes()), now, rate);
+    pub fn limits(&self, tenant: &str) -> TenantLimits {
+        self.cluster.borrow().access().tenants().get(tenant).copied().unwrap_or_default()
+    }
+
+    /// Checks whether a tenant may send now, without charging it. The error is how long it must wait.
+    pub fn check_rate(&self, tenant: &str) -> Result<(), Duration> {
+        let Some(rate) = self.limits(tenant).rate() else { return Ok(()) };
+        let (now, mut state) = self.lock();
+        state.allowance(xxh3_64(tenant.as_bytes()), now, rate).0.waits(now, rate).map_or(Ok(()), Err)
+    }
+
+    /// Charges `bytes` to a tenant's rate limit. The error is how long it must wait.
+    pub fn admit(&self, tenant: &str, bytes: u64) -> Result<(), Duration> {
+        let Some(rate) = self.limits(tenant).rate() else { return Ok(()) };
+        let (now, mut state) = self.lock();
+        let (allowance, last) = state.allowance(xxh3_64(tenant.as_bytes()), now, rate);
         *last = now;
         allowance.take(now, bytes, rate)
     }
 
-    /// What this node let in, in this life, and what it heard of others; of the tenants that sent last.
+    /// Returns the usage to send to peers: this node's own during `boot`, and that reported by others. If there is too much, the
+    /// most recently active tenants are kept.
     pub fn usage(&self, boot: Boot) -> Usage {
-        let (_, known) = self.seen.tenants.locked();
-        let mut tenants: Vec<_> = known.allowances.iter().collect();
+        let (_, state) = self.lock();
+        let mut tenants: Vec<_> = state.allowances.iter().collect();
         tenants.sort_by_key(|(_, (_, last))| std::cmp::Reverse(*last));
-        let told = tenants.into_iter().flat_map(|(tenant, (allowance, _))| {
+        let usage = tenants.into_iter().flat_map(|(tenant, (allowance, _))| {
             let own = (self.node, boot, allowance.spent());
             let all = [own].into_iter().chain(allowance.heard());
             all.map(|(node, boot, bytes)| Used { tenant: *tenant, node, boot, bytes })
         });
-        told.filter(|used| used.bytes > 0).take(limits::USAGE_TOLD_MAX).collect()
+        usage.filter(|used| used.bytes > 0).take(limits::USAGE_TOLD_MAX).collect()
     }
 
-    /// Takes note of what a peer knows. `from`: it, and the life of its process.
-    pub fn hears_usage(&self, from: (NodeId, Boot), usage: &Usage) {
-        let rates = rates(&self.cluster().borrow());
-        let (now, mut known) = self.seen.tenants.locked();
-        known.allowances.retain(|tenant, _| rates.contains_key(tenant));
-        let before = known.nodes.clone();
-        let told = usage.iter().take(limits::USAGE_TOLD_MAX).filter(|used| used.node != self.node);
-        for Used { tenant, node, boot, bytes } in told.copied() {
+    /// Merges the usage that the peer `from` has reported.
+    pub fn merge_usage(&self, from: (NodeId, Boot), usage: &Usage) {
+        let rates = rates(&self.cluster.borrow());
+        let (now, mut state) = self.lock();
+        state.allowances.retain(|tenant, _| rates.contains_key(tenant));
+        let before = state.nodes.clone();
+        let reported = usage.iter().take(limits::USAGE_TOLD_MAX).filter(|used| used.node != self.node);
+        for Used { tenant, node, boot, bytes } in reported.copied() {
             let is_new = before.get(&node).is_none_or(|known| *known < boot);
-            known.nodes.insert(node, boot);
+            state.nodes.insert(node, boot);
             if let Some(rate) = rates.get(&tenant).filter(|_| !millpond::mutant!(UsageUnheard)) {
-                known.of(tenant, now, *rate).0.hear(now, node, (boot, bytes), is_new, *rate);
+                state.allowance(tenant, now, *rate).0.hear(now, node, (boot, bytes), is_new, *rate);
             }
         }
-        known.nodes.insert(from.0, from.1);
+        state.nodes.insert(from.0, from.1);
     }
 }
 
@@ -137,10 +126,11 @@ mod tests {
     use millpond::id::{Index, Level, ReplicaId, StoreId};
 
     use super::*;
-    use crate::metrics;
+    use crate::board::Board;
+    use crate::supervision::tests::test_tree;
 
     fn board(limits: TenantLimits) -> Board {
-        let board = Board::new(NodeId(1), 1, &metrics::tests::tree(false));
+        let board = Board::new(NodeId(1), 1, &test_tree(false));
         let stores = [(NodeId(1), StoreId(1))].into();
         let member = millpond::cluster::Member::new(StoreId(1), "a:1".to_owned(), String::new());
         let members = [(NodeId(1), member)].into();
@@ -155,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_tenant_waits_for_what_it_and_others_sent_and_nobody_else_does() {
+    async fn usage_on_all_nodes_counts_against_a_limited_tenant_only() {
         let board = board(TenantLimits { rate_bytes: Some(1_000), ..TenantLimits::default() });
         assert_eq!((board.sends("acme", 3_000), board.sends("other", 1 << 40)), (Ok(()), Ok(())));
         let acme = xxh3_64(b"acme");
@@ -163,7 +153,7 @@ mod tests {
         assert_eq!(board.usage(Boot(1)), [used(acme, 1, 3_000)]);
         board.hears_usage((NodeId(2), Boot(1)), &Vec::new());
         board.hears_usage((NodeId(3), Boot(1)), &Vec::new());
-        // Node 2 tells of node 3 as well, and gives back what it heard of this one.
+        // Node 2 also reports the usage of node 3, and echoes this node's own.
         board
             .hears_usage((NodeId(2), Boot(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
         assert_eq!(board.usage(Boot(1)).len(), 3);

@@ -1,4 +1,4 @@
-//! How far the copies are that come to this node: snapshots for new or late replicas, and repairs of damaged files.
+//! Progress of the transfers to this node: snapshots for new or lagging replicas, and repairs of damaged files.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,35 +8,33 @@ use millpond::limits;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Samples that are kept of the time over which a rate is taken.
+/// The number of samples kept within the window over which the rate is measured.
 const SAMPLES: u32 = 8;
 
-/// What is copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyKind {
     /// A snapshot with its segments.
     Snapshot,
-    /// A file in the place of a damaged one.
+    /// A replacement for a damaged file.
     Repair,
 }
 
-/// One copy under way.
+/// The progress of one running transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// The group, such as `shard-3` or `metadata`.
+    /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
-    /// What is copied.
     pub kind: CopyKind,
-    /// The node that is read; none while the copy waits for room or for an answer.
+    /// The source node, or `None` while the transfer waits for a slot or for the first response.
     pub source: Option<NodeId>,
-    /// Bytes that are here.
+    /// The bytes received so far.
     pub bytes: u64,
-    /// Bytes in all; 0 until the source has said it.
+    /// The total size, or 0 until the source has reported it.
     pub total_bytes: u64,
-    /// The rate of the last seconds.
+    /// The rate over the last few seconds.
     pub bytes_per_second: u64,
-    /// Seconds since the last byte came.
+    /// Seconds since the last byte arrived.
     pub idle_seconds: u64,
 }
 
@@ -44,15 +42,15 @@ pub struct CopyReport {
 struct Tracked {
     report: CopyReport,
     advanced: Instant,
-    /// Bytes that were here at earlier moments, the oldest first.
+    /// Earlier values of the received byte count, oldest first.
     samples: VecDeque<(Instant, u64)>,
 }
 
-/// The copies of one node. Cheap to clone.
+/// The running transfers to this node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Copies(Arc<Mutex<BTreeMap<u64, Tracked>>>);
 
-/// Shows one copy until it is dropped.
+/// Keeps one transfer listed until it is dropped.
 #[derive(Debug)]
 pub struct CopyProgress {
     copies: Copies,
@@ -64,7 +62,7 @@ impl Copies {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy begins.
+    /// Starts tracking a transfer.
     pub fn begin(&self, shard: ShardId, kind: CopyKind) -> CopyProgress {
         let mut all = self.held();
         let (number, shard) = (all.last_key_value().map_or(0, |(number, _)| number + 1), shard.to_string());
@@ -74,7 +72,7 @@ impl Copies {
         CopyProgress { copies: self.clone(), number }
     }
 
-    /// How far each is now.
+    /// Returns the progress of every running transfer.
     pub fn reports(&self) -> Vec<CopyReport> {
         let report = |copy: &Tracked| {
             let recent = copy.samples.iter().find(|(at, _)| at.elapsed() <= limits::COPY_RATE_OVER);
@@ -90,7 +88,7 @@ impl Copies {
 }
 
 impl CopyProgress {
-    /// So many of so many bytes are here.
+    /// Records that `bytes` of `total_bytes` have arrived.
     pub fn reached(&self, source: NodeId, bytes: u64, total_bytes: u64) {
         let (mut all, now) = (self.copies.held(), Instant::now());
         let Some(Tracked { report, advanced, samples }) = all.get_mut(&self.number) else { return };
@@ -118,10 +116,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_shows_its_rate_then_that_it_stalls_then_nothing() {
+    async fn a_transfer_reports_its_rate_then_a_stall_then_disappears() {
         let copies = Copies::default();
         let copy = copies.begin(ShardId(3), CopyKind::Snapshot);
-        // What an earlier copy left is no part of the rate.
+        // Bytes left by an earlier attempt do not count towards the rate.
         for step in 0..=50 {
             tokio::time::advance(Duration::from_millis(100)).await;
             copy.reached(NodeId(2), 70_000 + step * 100, 100_000);

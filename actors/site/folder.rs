@@ -1,8 +1,7 @@
-//! The folder of a group on this node. One piece of work at a time runs in it.
+//! Serializes the blocking jobs that use the directory of one Raft group.
 //!
-//! A folder is made once for a group and outlives restarts. So the work of an ended life and that of the next one never meet.
-//! Work that waits for its turn takes no thread; otherwise one busy folder could hold a whole pool. This file does not know what
-//! the work is.
+//! A group's lock is created once and survives actor restarts, so jobs of an old incarnation never overlap with those of the next. A queued
+//! job occupies no thread; otherwise one busy directory could block a whole pool.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,25 +13,24 @@ use crate::env::{Env, Lane, on_panic};
 use crate::messages::ReplicaMessage;
 use crate::supervision::Own;
 
-/// The folder of one group. Cheap to clone.
+/// The job queue of one group's directory. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Folder(Arc<tokio::sync::Mutex<()>>);
 
-/// The folders of a node's groups. Lives as long as the node, so that work of an ended life of a supervisor and work of
-/// the next one do not meet either. Cheap to clone.
+/// The job queues of all groups. They live as long as the node, so they also survive restarts of a supervisor. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Folders(Arc<Mutex<BTreeMap<ShardId, Folder>>>);
 
 impl Folders {
-    /// That of a group.
+    /// Returns the queue of a group, creating it on first use.
     pub fn of(&self, shard: ShardId) -> Folder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(shard).or_default().clone()
     }
 }
 
 impl Folder {
-    /// Runs `work` on a thread of a pool and sends what it returns to the life of the replica that waits for it, as
-    /// [`Self::run_for`] does. A panic of the work ends the replica, which would wait for ever.
+    /// Runs `work` on a thread pool and sends the result to the waiting replica, like [`Self::run_for`]. If the job panics, the replica
+    /// stops, because it would otherwise wait forever.
     pub fn run(
         &self,
         env: &Env,
@@ -45,7 +43,7 @@ impl Folder {
         self.alone(env, lane, move || tell(&waiting, ReplicaMessage::WorkPanicked(what), work));
     }
 
-    /// The same for work that waits for its input first. It has its turn meanwhile, so no later work overtakes it.
+    /// Like [`Self::run`], but awaits `input` first. The job holds the lock meanwhile, so later jobs cannot overtake it.
     pub fn run_after<T: Send + 'static>(
         &self,
         env: &Env,
@@ -64,9 +62,8 @@ impl Folder {
         });
     }
 
-    /// Runs `work` on a worker thread and sends what it returns to the life that waits for it, or `panicked`. Work for a
-    /// life that has ended is not begun, and its outcome goes nowhere: the next life reads the folder anew and gives
-    /// out what is still to do.
+    /// Runs `work` on a worker thread and sends the result, or `panicked`, to the waiting actor incarnation. If that incarnation has ended,
+    /// the job is skipped or its result is dropped: the next incarnation rereads the directory and schedules the remaining work.
     pub fn run_for<M: Send + 'static>(
         &self,
         env: &Env,
@@ -78,8 +75,7 @@ impl Folder {
         self.alone(env, Lane::Files, move || tell(&waiting, panicked, work));
     }
 
-    /// Runs `work` on a worker thread and gives back what it returns; none where it panicked, or where the life that it
-    /// is for has ended before.
+    /// Runs `work` on a worker thread and returns its result, or `None` if it panicked or the waiting incarnation ended before it began.
     pub async fn turn<M: Send + 'static, T: Send + 'static>(
         &self,
         env: &Env,
@@ -90,14 +86,14 @@ impl Folder {
         let (done, outcome) = oneshot::channel();
         self.alone(env, Lane::Files, move || {
             if waiting.is_current() {
-                // Who does not wait any more needs no outcome.
+                // The caller may have stopped waiting.
                 let _ = done.send(work());
             }
         });
         outcome.await.ok()
     }
 
-    /// Hands work to a pool when it is the folder's next, in the order in which it came.
+    /// Queues a job for the directory. Jobs reach the pool one at a time, in arrival order.
     fn alone(&self, env: &Env, lane: Lane, work: impl FnOnce() + Send + 'static) {
         let folder = Arc::clone(&self.0);
         match Arc::clone(&folder).try_lock_owned() {

@@ -1,8 +1,7 @@
-//! What requests and queries take of a node's memory. Each use has an account with its part of the plan, and charges bytes before
-//! it takes them.
+//! Memory accounting for ingest requests and queries. Each has a pool, sized by the memory plan, and reserves bytes before allocating.
 //!
-//! A [`Charge`] gives its bytes back when it is dropped. So an error, a panic or a client that left costs nothing for ever. Nobody
-//! waits here: where there is no room, the caller decides what to refuse.
+//! A [`Charge`] releases its bytes when dropped, so errors, panics and disconnected clients leak nothing. Reserving never waits: if a pool
+//! is exhausted, the caller decides what to refuse.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,32 +9,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use millpond::limits;
 use millpond::memory::MemoryPlan;
 
-/// The accounts of one node. Cheap to clone.
+/// The memory pools of one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Accounts {
-    /// What each use may take.
     pub plan: MemoryPlan,
-    /// Requests to store, until their outcome is known.
+    /// For ingest requests, until their outcome is known.
     pub requests: Account,
-    /// Queries, until their answers are sent.
+    /// For queries, until their responses are sent.
     pub queries: Account,
 }
 
 impl Accounts {
-    /// Accounts to which nothing is charged.
     pub fn new(plan: MemoryPlan) -> Self {
         Self { plan, requests: Account::new(plan.requests), queries: Account::new(plan.queries) }
     }
 }
 
 impl Default for Accounts {
-    /// Those of a node whose operator chose nothing.
+    /// Returns pools for the default memory size.
     fn default() -> Self {
         Self::new(MemoryPlan::of(limits::MEMORY_BYTES))
     }
 }
 
-/// One part of the memory of a node. Cheap to clone.
+/// A pool with a fixed number of bytes to reserve. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Account(Arc<Balance>);
 
@@ -46,33 +43,32 @@ struct Balance {
 }
 
 impl Account {
-    /// An account of so many bytes.
     pub fn new(planned: u64) -> Self {
         Self(Arc::new(Balance { planned, used: AtomicU64::new(0) }))
     }
 
-    /// The bytes that may be charged.
+    /// Returns the capacity in bytes.
     pub fn planned(&self) -> u64 {
         self.0.planned
     }
 
-    /// The bytes that are charged.
+    /// Returns the reserved bytes.
     pub fn used(&self) -> u64 {
         self.0.used.load(Ordering::Relaxed)
     }
 
-    /// The bytes that may still be charged.
+    /// Returns the bytes that can still be reserved.
     pub fn left(&self) -> u64 {
         self.planned().saturating_sub(self.used())
     }
 
-    /// Charges so many bytes; `None` where that is more than is left.
+    /// Reserves `bytes`, or returns `None` if the pool has too few left.
     pub fn charge(&self, bytes: u64) -> Option<Charge> {
         let mut charge = self.nothing();
         charge.grow(bytes).then_some(charge)
     }
 
-    /// A charge of no bytes, which may grow.
+    /// Returns an empty reservation, which can grow.
     pub fn nothing(&self) -> Charge {
         Charge { account: self.clone(), bytes: 0 }
     }
@@ -83,7 +79,7 @@ impl Account {
     }
 }
 
-/// Bytes that are charged to an account until this is dropped.
+/// Bytes that stay reserved in a pool until this value is dropped.
 #[derive(Debug)]
 pub struct Charge {
     account: Account,
@@ -91,17 +87,15 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// How many they are.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The account that they are charged to.
     pub fn account(&self) -> &Account {
         &self.account
     }
 
-    /// Charges so many more; `false` where that is more than is left, and then nothing changed.
+    /// Reserves `by` more bytes. Returns `false` and changes nothing if the pool has too few left.
     #[must_use]
     pub fn grow(&mut self, by: u64) -> bool {
         let fits = self.account.take(by);
@@ -111,14 +105,14 @@ impl Charge {
         fits
     }
 
-    /// Counts so many from now on, also where that is more than was planned: they are there already.
+    /// Sets the reservation to `bytes` even if that exceeds the pool's capacity. For memory that is already allocated.
     pub fn count(&mut self, bytes: u64) {
         self.shrink_to(bytes);
         self.account.0.used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
         self.bytes = bytes;
     }
 
-    /// Gives back what exceeds so many bytes.
+    /// Releases everything above `bytes`.
     pub fn shrink_to(&mut self, bytes: u64) {
         let back = self.bytes.saturating_sub(bytes);
         self.account.0.used.fetch_sub(back, Ordering::Relaxed);
@@ -137,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_takes_no_more_than_its_part_and_gets_back_what_is_dropped() {
+    fn a_pool_enforces_its_capacity_and_dropped_reservations_are_released() {
         let account = Account::new(100);
         let mut one = account.charge(60).unwrap();
         assert!(account.charge(41).is_none() && account.used() == 60);

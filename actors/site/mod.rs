@@ -1,4 +1,4 @@
-//! What the actors of one node share. All of it is handles: cheap to clone, and made once in `boot`.
+//! The handles that all actors of one node share. They are created once at boot and are cheap to clone.
 
 pub mod copies;
 pub mod folder;
@@ -24,33 +24,31 @@ use crate::site::memory::Accounts;
 use crate::site::transfers::Transfers;
 use crate::supervision::{Address, TreeHandle};
 
-/// The handles that actors are made with.
+/// The handles that a node passes to its services and actors.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// What the operator chose.
     pub config: Arc<Config>,
-    /// What the node runs.
+    /// The version and supported protocols of the running binary.
     pub build: Arc<Build>,
-    /// This node's data folder.
+    /// The id of this node's data directory.
     pub store: StoreId,
-    /// The folders of the groups that this node has replicas of.
+    /// The job queues for the directories of local replicas.
     pub folders: Folders,
-    /// Clock, randomness, disk, peers, threads.
+    /// The clock, randomness, disk, network and thread pools.
     pub env: Env,
-    /// Where actors are seen.
+    /// The supervision tree.
     pub tree: TreeHandle,
-    /// Where replicas publish how they stand.
+    /// The shared state: shard status, peers, disk, time and tenant rates.
     pub board: Board,
-    /// The node's WAL.
+    /// The actor that writes the node's WAL.
     pub log: Address<LogWriterMessage>,
-    /// The other nodes.
+    /// The links to the other nodes.
     pub links: Links,
-    /// What requests and queries take of the node's memory.
+    /// The memory pools for ingest requests and queries.
     pub memory: Accounts,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// What copies of snapshots share, to this node and from it.
+    /// The leases and limits of snapshot transfers.
     pub transfers: Transfers,
-    /// The one place for a shard that this node leads and has segments merged of.
+    /// A single permit: only one shard led by this node is compacted at a time.
     pub merging: Arc<Semaphore>,
 }

@@ -1,9 +1,8 @@
-//! What all copying on a node shares: leases of files, and limits.
+//! File leases and limits shared by all transfers to and from a node.
 //!
-//! [`Transfers`] lives as long as the node. While another node copies a file, the file is leased and is not removed. There are limits
-//! for the reads and copies that run at once, and for the bytes in a second beside the records that the node stores. Scrubbers
-//! have a limit of their own. The locks are held for a look at a few numbers, and while a file is removed. So no file is leased
-//! and removed at once.
+//! [`Transfers`] lives as long as the node. A file that a peer is fetching is leased and cannot be deleted. The number of concurrent reads
+//! and transfers is limited, and so is their bandwidth while the node is ingesting. Scrubbers have their own rate limit. The lease lock is
+//! held while a file is deleted, so a file cannot be leased and deleted at the same time.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +17,7 @@ use tokio::time::Instant;
 
 use super::copies::Copies;
 
-/// What the copies of one node share. Cheap to clone.
+/// The leases and limits of a node's transfers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Transfers {
     shared: Arc<Shared>,
@@ -39,7 +38,7 @@ struct Shared {
 }
 
 impl Transfers {
-    /// Those of a life of a node, in which nothing is leased yet.
+    /// Creates the state for one run of the node, with no leases.
     #[must_use]
     pub fn new(boot: Boot) -> Self {
         let pace = Pace::beside_records(limits::TRANSFER_BYTES_PER_SECOND, limits::TRANSFER_BURST_BYTES);
@@ -59,24 +58,24 @@ impl Transfers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The same disk, on which a leased file cannot be removed.
+    /// Wraps `disk` so that leased files cannot be deleted.
     #[must_use]
     pub fn guard(&self, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(LeasedDisk { disk, transfers: self.clone() })
     }
 
-    /// The replica of a shard has left this node: its files go as soon as nobody goes on copying them.
+    /// Records that the shard's replica has left this node. Its files can be deleted as soon as no peer is still fetching them.
     pub fn left(&self, shard: ShardId) {
         let now = self.now();
         self.leases().left(now, shard);
     }
 
-    /// How far the copies are that come to this node.
+    /// Returns the progress of the transfers to this node.
     pub fn copies(&self) -> &Copies {
         &self.shared.copies
     }
 
-    /// Time on the clock of leases and pace.
+    /// Returns the time on the clock that leases and rate limiters use.
     pub(crate) fn now(&self) -> Duration {
         self.shared.began.elapsed()
     }
@@ -85,7 +84,7 @@ impl Transfers {
         self.shared.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note that this node stores a record.
+    /// Tells the rate limiters that this node is ingesting.
     pub fn stores(&self) {
         let now = self.now();
         for pace in [&self.shared.pace, &self.shared.serving] {
@@ -93,37 +92,37 @@ impl Transfers {
         }
     }
 
-    /// How long to wait before a piece of so many bytes is asked for.
+    /// Returns how long to wait before requesting `bytes` from a peer.
     pub(crate) fn reserve(&self, bytes: u64) -> Duration {
         lock(&self.shared.pace).reserve(self.now(), bytes)
     }
 
-    /// How long to wait before a piece of so many bytes is read for another node.
+    /// Returns how long to wait before reading `bytes` for a peer.
     pub(crate) fn reserve_serving(&self, bytes: u64) -> Duration {
         lock(&self.shared.serving).reserve(self.now(), bytes)
     }
 
-    /// How long to wait before so many bytes of a file are read through.
+    /// Returns how long to wait before scrubbing `bytes`.
     pub(crate) fn reserve_scrub(&self, bytes: u64) -> Duration {
         lock(&self.shared.scrubbing).reserve(self.now(), bytes)
     }
 
-    /// Room to read for other nodes.
+    /// Returns the permits for concurrent reads on behalf of peers.
     pub(crate) fn reads(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.reads)
     }
 
-    /// Room for seals that backups of other nodes wait for.
+    /// Returns the permits for seals that the backups of peers are waiting for.
     pub(crate) fn seals(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.seals)
     }
 
-    /// Room for segments of leaders until they are proven, in bytes.
+    /// Returns the permits, one per byte, for segments fetched from a leader and not yet verified.
     pub(crate) fn fetched(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.fetched)
     }
 
-    /// Room for copies that run.
+    /// Returns the permits for concurrent transfers.
     pub(crate) fn places(&self) -> Arc<Semaphore> {
         Arc::clone(&self.shared.places)
     }
@@ -133,7 +132,7 @@ fn lock(pace: &Mutex<Pace>) -> MutexGuard<'_, Pace> {
     pace.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A disk that keeps what is leased.
+/// A disk that refuses to delete leased files.
 #[derive(Debug)]
 struct LeasedDisk {
     disk: Arc<dyn Disk>,
