@@ -1,7 +1,9 @@
-//! What a node tells those who watch it: its actors, its replicas and its history. The first update is whole, later ones hold what changed.
+//! Live updates of a node's actors, replicas and events, for watchers such as the web UI. The first update is a full snapshot, and later
+//! ones contain only changes.
 //!
-//! A node looks at itself only while somebody watches, and one look serves all watchers. It writes and compresses its own updates; the node
-//! that a watcher is connected to passes them on unread. No actor is involved, so a watcher sees actors fail and does not fail with them.
+//! A node samples its state only while it has watchers, and all watchers share each sample. Each node serializes and compresses its own
+//! updates; the node that a watcher is connected to forwards them unparsed. This module uses no actors, so updates continue while actors
+//! fail.
 
 pub mod peers;
 mod rows;
@@ -22,7 +24,7 @@ use self::table::{Changes, Table};
 use crate::site::Site;
 use crate::supervision::Event;
 
-/// What a watcher has of one node. The default is nothing.
+/// A watcher's position in the updates of one node. The default means that it has received nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     boot: Boot,
@@ -30,34 +32,33 @@ pub struct Cursor {
     event: u64,
 }
 
-/// What a watcher asks a node.
+/// A watcher's request for the next update of a node.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Ask {
-    /// What he has.
+    /// The position of the last update received.
     pub after: Cursor,
-    /// Whether he takes large updates compressed.
+    /// Whether the watcher accepts gzip for large updates.
     pub gzip: bool,
 }
 
-/// One message for a watcher.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Update {
     /// A JSON object.
     Json(String),
-    /// The same, compressed.
+    /// A gzip-compressed JSON object.
     Gzip(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 impl Update {
-    /// A value as JSON, compressed where that is allowed and pays.
+    /// Serializes `value` as JSON, and compresses it if `gzip` is set and the JSON is large enough.
     pub fn of(value: &impl Serialize, gzip: bool) -> Self {
-        let json = serde_json::to_string(value).expect("updates have plain keys only");
+        let json = serde_json::to_string(value).expect("updates have only string or integer keys");
         if !gzip || json.len() < limits::LIVE_COMPRESSED_FROM_BYTES {
             return Self::Json(json);
         }
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         let written = encoder.write_all(json.as_bytes()).and_then(|()| encoder.finish());
-        Self::Gzip(written.expect("memory takes every write"))
+        Self::Gzip(written.expect("writing to a Vec cannot fail"))
     }
 }
 
@@ -72,7 +73,7 @@ struct NodeUpdate<'l> {
     events: Vec<Event>,
 }
 
-/// The node as it was at its last look.
+/// The latest sample of the node's state.
 #[derive(Debug, Default)]
 struct Looked {
     at: Option<Instant>,
@@ -84,7 +85,7 @@ struct Looked {
 impl Looked {
     fn again(&mut self, site: &Site) {
         let (now, version) = (Instant::now(), self.cursor.version + 1);
-        // The history is read first: an event after it causes another look, which shows what came of it.
+        // Read the event number first. A later event then triggers another sample, which includes its effects.
         self.cursor = Cursor { boot: site.env.boot, version, event: site.tree.history().newest() };
         self.at = Some(now);
         site.tree.rows(now, |name, row| self.actors.put(version, name, row));
@@ -98,7 +99,7 @@ impl Looked {
     }
 }
 
-/// This node, for those who watch it. Cheap to clone.
+/// The source of this node's live updates. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Live {
     site: Site,
@@ -106,12 +107,10 @@ pub struct Live {
 }
 
 impl Live {
-    /// That of a node.
     pub fn new(site: Site) -> Self {
         Self { site, looked: Arc::default() }
     }
 
-    /// The handles of the node.
     pub fn site(&self) -> &Site {
         &self.site
     }
@@ -120,7 +119,7 @@ impl Live {
         self.looked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next update of this node. A watcher who has the latest one waits for an event, or until numbers are due.
+    /// Returns this node's next update. If the watcher is up to date, waits for an event or for the next periodic sample.
     async fn next_here(&self, Ask { after, gzip }: Ask) -> (Cursor, Update) {
         let after = if after.boot == self.site.env.boot { after } else { Cursor::default() };
         let history = self.site.tree.history();

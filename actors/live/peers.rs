@@ -1,6 +1,7 @@
-//! What operators ask of any node through this one: its updates, its tree, its copies, a panic. Both ends of each call are here.
+//! Operator requests that this node forwards to any node: live updates, the actor tree, snapshot transfers and injected panics. Contains
+//! both the client and the server side of each call.
 //!
-//! A node of an older build answers that it does not know the method, and nothing else happens to it.
+//! A node that runs an older build responds with an unknown-method error and is otherwise unaffected.
 
 use std::time::Duration;
 
@@ -19,22 +20,19 @@ use crate::site::copies::CopyReport;
 use crate::supervision::CrashRefused;
 use crate::tree::TreeReport;
 
-/// Why another node gave no answer.
+/// The error of a request to another node.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
-    /// Its build does not know the question.
-    #[error("it runs an older build; ask the node itself")]
+    /// The node's build does not support the method.
+    #[error("the node runs an older build; send the request to it directly")]
     Older,
-    /// The call failed.
     #[error(transparent)]
     Call(CallError),
-    /// Its answer makes no sense to this build.
-    #[error("its answer cannot be read: {0}")]
+    #[error("cannot decode the node's response: {0}")]
     Unreadable(#[from] rmp_serde::decode::Error),
 }
 
 impl AskError {
-    /// What the caller can do.
     pub fn class(&self) -> Class {
         match self {
             Self::Older | Self::Unreadable(_) => Class::Refuse,
@@ -43,9 +41,9 @@ impl AskError {
     }
 }
 
-/// Fields travel with their names, so that later builds can add some.
+/// Encodes with field names, so that later builds can add fields.
 fn encode(value: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(value).expect("plain data always encodes").into()
+    rmp_serde::to_vec_named(value).expect("serializing plain data cannot fail").into()
 }
 
 async fn call<T: DeserializeOwned>(
@@ -62,10 +60,7 @@ async fn call<T: DeserializeOwned>(
 }
 
 impl Live {
-    /// The next update of a node, and what the watcher has with it.
-    ///
-    /// # Errors
-    /// Why the node gave none.
+    /// Returns the next update of `node` and the cursor for the following request.
     pub async fn next(&self, node: NodeId, ask: Ask) -> Result<(Cursor, Update), AskError> {
         if node == self.site.env.node {
             return Ok(self.next_here(ask).await);
@@ -73,30 +68,27 @@ impl Live {
         call(&self.site, node, (Method::Live, encode(&ask)), limits::LIVE_DEADLINE).await
     }
 
-    /// Answers [`Live::next`] of another node.
+    /// Handles a [`Live::next`] request from another node.
     pub fn serve(&self, body: &[u8], answer: Answer) {
         let Ok(ask) = rmp_serde::from_slice(body) else {
-            return answer.send(Err(Fault::application(Bytes::from_static(b"the question cannot be read"))));
+            return answer.send(Err(Fault::application(Bytes::from_static(b"cannot decode the request"))));
         };
         let live = self.clone();
         tokio::spawn(async move { answer.send(Ok(encode(&live.next_here(ask).await))) });
     }
 }
 
-/// The tree of actors of another node.
-///
-/// # Errors
-/// Why it was not shown.
+/// Fetches the actor tree of another node.
 pub async fn tree(site: &Site, node: NodeId) -> Result<TreeReport, AskError> {
     call(site, node, (Method::Tree, Bytes::new()), limits::TREE_DEADLINE).await
 }
 
-/// Answers [`tree`].
+/// Handles a [`tree`] request.
 pub fn serve_tree(site: &Site, answer: Answer) {
     answer.send(Ok(encode(&site.tree.report())));
 }
 
-/// The copies that come to a node; none where it does not say.
+/// Returns the incoming snapshot transfers of `node`, or an empty list if the request fails.
 pub async fn copies(site: &Site, node: NodeId) -> Vec<CopyReport> {
     if node == site.env.node {
         return site.transfers.copies().reports();
@@ -104,15 +96,12 @@ pub async fn copies(site: &Site, node: NodeId) -> Vec<CopyReport> {
     call(site, node, (Method::Copies, Bytes::new()), limits::COPIES_DEADLINE).await.unwrap_or_default()
 }
 
-/// Answers [`copies`].
+/// Handles a [`copies`] request.
 pub fn serve_copies(site: &Site, answer: Answer) {
     answer.send(Ok(encode(&site.transfers.copies().reports())));
 }
 
-/// Makes an actor of a node panic. That node decides whether it allows it.
-///
-/// # Errors
-/// Why the node gave no answer.
+/// Makes an actor on `node` panic, if that node allows it. The outer error means that the request itself failed.
 pub async fn crash(site: &Site, node: NodeId, actor: &str) -> Result<Result<(), CrashRefused>, AskError> {
     if node == site.env.node {
         return Ok(site.tree.crash(actor));
@@ -120,7 +109,7 @@ pub async fn crash(site: &Site, node: NodeId, actor: &str) -> Result<Result<(), 
     call(site, node, (Method::Crash, Bytes::copy_from_slice(actor.as_bytes())), limits::TREE_DEADLINE).await
 }
 
-/// Answers [`crash`].
+/// Handles a [`crash`] request.
 pub fn serve_crash(site: &Site, actor: &[u8], answer: Answer) {
     answer.send(Ok(encode(&site.tree.crash(&String::from_utf8_lossy(actor)))));
 }

@@ -1,4 +1,4 @@
-//! What a watcher is told of a node and of its replicas. `docs/WEB.md` lists the fields.
+//! The node and replica data in a live update. `docs/WEB.md` lists the fields.
 
 use millpond::consensus::Role;
 use millpond::id::NodeId;
@@ -8,7 +8,7 @@ use crate::board::{Fill, Follower, Phase, Standing};
 use crate::site::Site;
 use crate::site::copies::CopyReport;
 
-/// A node itself. Every update has all of it.
+/// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]
 pub(super) struct Status<'s> {
     name: &'s str,
@@ -32,7 +32,6 @@ impl<'s> Status<'s> {
     }
 }
 
-/// One replica.
 #[derive(Debug, Hash, Serialize)]
 pub(super) struct ReplicaRow {
     phase: Phase,
@@ -43,18 +42,18 @@ pub(super) struct ReplicaRow {
     followers: Vec<FollowerRow>,
 }
 
-/// Another replica, as its leader sees it.
+/// A follower as seen by its leader.
 #[derive(Debug, Hash, Serialize)]
 struct FollowerRow {
     node: NodeId,
     active: bool,
     caught_up: bool,
-    /// Committed entries that it lacks.
+    /// The number of committed entries that the follower lacks.
     lag: u64,
 }
 
 impl ReplicaRow {
-    /// `None` where no replica of the shard is on this node.
+    /// Returns `None` if this node has no replica of the shard.
     pub(super) fn of(standing: &Standing) -> Option<Self> {
         let follower = |follower: &Follower| FollowerRow {
             node: follower.node,

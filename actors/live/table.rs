@@ -1,6 +1,7 @@
-//! Rows by name, each with the version at which it last changed. A watcher is sent those that changed after the version that he has.
+//! A table of named rows that records the version at which each row last changed, so a watcher receives only newer rows.
 //!
-//! A row is written as JSON only when its hash has changed. A row that is gone stays as `null`: names are few and come again.
+//! A row is serialized only when its hash changes. A deleted row stays as a `null` tombstone; names are few and are reused, so tombstones
+//! do not pile up.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -8,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Rows by name; `None`: the row is gone.
+/// Changed rows by name. `None` marks a deleted row.
 pub type Changes<'t> = BTreeMap<&'t str, Option<&'t RawValue>>;
 
 #[derive(Debug)]
@@ -19,18 +20,17 @@ struct Row {
     json: Option<Box<RawValue>>,
 }
 
-/// The rows of one kind.
 #[derive(Debug, Default)]
 pub struct Table(BTreeMap<Box<str>, Row>);
 
 impl Table {
-    /// A row as it is at this version.
+    /// Records the value of a row at `version`.
     pub fn put(&mut self, version: u64, name: &str, value: &(impl Hash + Serialize)) {
         let mut hasher = DefaultHasher::new();
         value.hash(&mut hasher);
         let hash = hasher.finish();
         let written = || {
-            let json = to_raw_value(value).expect("rows have plain keys only");
+            let json = to_raw_value(value).expect("rows have only string or integer keys");
             Row { hash, changed: version, seen: version, json: Some(json) }
         };
         match self.0.get_mut(name) {
@@ -40,14 +40,14 @@ impl Table {
         }
     }
 
-    /// Rows that were not put at this version are gone.
+    /// Marks as deleted every row that was not put at `version`.
     pub fn sweep(&mut self, version: u64) {
         for row in self.0.values_mut().filter(|row| row.seen < version && row.json.is_some()) {
             (row.json, row.changed) = (None, version);
         }
     }
 
-    /// What changed after a version. After 0 these are all rows that there are.
+    /// Returns the rows that changed after `version`. For version 0, returns all rows that are not deleted.
     pub fn after(&self, version: u64) -> Changes<'_> {
         let changed = self.0.iter().filter(|(_, row)| row.changed > version && (version > 0 || row.json.is_some()));
         changed.map(|(name, row)| (&**name, row.json.as_deref())).collect()
@@ -66,7 +66,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_watcher_who_skips_versions_has_the_same_rows(looks in vec((btree_map("[a-d]", 0..3_u8, 0..4), any::<bool>()), 1..20)) {
+        fn a_watcher_that_skips_versions_ends_up_with_the_same_rows(looks in vec((btree_map("[a-d]", 0..3_u8, 0..4), any::<bool>()), 1..20)) {
             let (mut table, mut known, mut has) = (Table::default(), BTreeMap::new(), 0);
             for (version, (rows, asks)) in (1..).zip(looks) {
                 rows.iter().for_each(|(name, value)| table.put(version, name, value));

@@ -1,8 +1,8 @@
-//! Confirms that this node's cluster state is current, which renews its right to judge tokens (`board/freshness.rs`).
+//! Confirms that this node's cluster state is current, which the node needs in order to keep validating tokens (`board/freshness.rs`).
 //!
-//! The leader of the metadata group confirms its own state with a linearizable read. Any other node asks the leader for its report,
-//! and waits until it has applied as much. Knowing a leader is not enough: a learner never notices that its leader is gone, and a
-//! heartbeat does not tell a follower how far behind it is.
+//! The leader of the metadata group confirms its own state with a linearizable read. Any other node fetches the leader's report and waits
+//! until it has applied the same index. Knowing the leader is not enough: a learner never notices that its leader is gone, and a heartbeat
+//! does not tell a follower how far behind it is.
 
 use bytes::Bytes;
 use millpond::id::{NodeId, ShardId};
@@ -17,12 +17,12 @@ use crate::board::Confirmation;
 use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::site::Site;
 
-/// Runs one attempt at a time. Dropping it ends the attempt.
+/// Runs one confirmation attempt at a time. Dropping it aborts the attempt.
 #[derive(Debug, Default)]
 pub(super) struct Confirmer(Option<JoinHandle<()>>);
 
 impl Confirmer {
-    /// Begins an attempt if one is due.
+    /// Starts an attempt if one is due.
     pub(super) fn tick(&mut self, site: &Site) {
         if self.0.as_ref().is_some_and(|attempt| !attempt.is_finished()) {
             return;
@@ -33,7 +33,7 @@ impl Confirmer {
         }
         let site = site.clone();
         self.0 = Some(tokio::spawn(async move {
-            // After a failure the confirmation is still due, so a later tick tries again.
+            // After a failure the confirmation is still due, so a later tick retries.
             if let Ok(Some(confirmation)) = timeout(limits::STATE_CONFIRM_DEADLINE, confirm(&site, leader)).await {
                 site.board.confirmed(confirmation);
             }
@@ -53,7 +53,7 @@ async fn confirm(site: &Site, leader: NodeId) -> Option<Confirmation> {
         let (reply, read) = oneshot::channel();
         let message = ReplicaMessage::Read { linearizable: true, reply: reply.into() };
         site.board.replica(ShardId::METADATA)?.cast(message).ok()?;
-        // The metadata group holds no records. Its replica says so only after a majority has confirmed the read.
+        // The metadata group holds no records, but its replica returns `NoRecords` only after a majority has confirmed the read.
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
         return confirmed.then_some(Confirmation { asked, as_of: asked });
     }

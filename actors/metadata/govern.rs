@@ -1,11 +1,10 @@
-//! How a command reaches the metadata group, and how its outcome comes back.
+//! Proposes commands to the metadata group and returns their results.
 //!
-//! Every node runs a replica of the group and so knows who leads it. If this node leads, the command goes to its replica. Otherwise
-//! it goes to the node that leads: the body of the call is the encoded command, the answer an encoded `AppendOutcome`.
+//! Every node runs a replica of the group and therefore knows its leader. If this node is the leader, it proposes to the local replica.
+//! Otherwise it forwards the command: the request body is the encoded command, and the response is an encoded `AppendOutcome`.
 //!
-//! A command is proposed again only while it is certain that it is in no log. Commands may be repeated without harm, or are
-//! checked against the state. So a caller who does not know the outcome may look, and ask again. This file does not know what
-//! commands mean.
+//! A proposal is retried only if it is certain not to be in any Raft log. Commands are either idempotent or validated against the state, so
+//! a caller that gets an unknown outcome can inspect the state and retry. This module does not interpret commands.
 
 use bytes::Bytes;
 use millpond::class::Class;
@@ -22,40 +21,36 @@ use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply, Governed};
 use crate::site::Site;
 
-/// Why it is not known what a command did, or why it did nothing.
+/// The error of a proposal that had no effect or whose outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GovernError {
-    /// Nothing was proposed: nobody leads.
-    #[error("the metadata group has no leader that this node knows; nothing was changed, try again")]
+    /// No leader is known. Nothing was proposed.
+    #[error("the metadata group has no known leader; nothing was changed, try again")]
     NoLeader,
-    /// Nothing was proposed: the node that leads was not reached.
-    #[error("node {node}, which leads the metadata group, was not reached: {why}; nothing was changed, try again")]
+    /// The leader is unreachable. Nothing was proposed.
+    #[error("cannot reach node {node}, the leader of the metadata group: {why}; nothing was changed, try again")]
     Unreached {
-        /// It.
         node: NodeId,
-        /// Why not.
         why: CallError,
     },
-    /// Nothing was proposed: the leader has too much waiting, or no room on its disk.
-    #[error("the leader of the metadata group has too much waiting or a full disk; nothing was changed, try again")]
+    /// The leader has too many pending entries or a full disk. Nothing was proposed.
+    #[error("the leader of the metadata group is overloaded or its disk is full; nothing was changed, try again")]
     Busy,
-    /// The command may or may not have been carried out.
+    /// The command may or may not have been applied.
     #[error(
-        "the command may or may not be carried out: the leader of the metadata group was lost on the way; look, then ask again"
+        "lost contact with the leader of the metadata group, so the command may or may not be applied; check the cluster state \
+         before retrying"
     )]
     Unknown,
-    /// The node that leads does not know such a command.
-    #[error("node {node}, which leads the metadata group, does not take the command: {why}")]
+    /// The leader does not support the command.
+    #[error("node {node}, the leader of the metadata group, rejected the command: {why}")]
     NotTaken {
-        /// It.
         node: NodeId,
-        /// Its words.
         why: String,
     },
 }
 
 impl GovernError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::NoLeader | Self::Unreached { .. } | Self::Busy | Self::Unknown => Class::Retry,
@@ -64,10 +59,10 @@ impl GovernError {
     }
 }
 
-/// Has the metadata group carry out a command, and says what it did. This node may apply it a little later.
+/// Proposes a command to the metadata group and returns its result. This node may apply the command slightly later.
 ///
 /// # Errors
-/// `Unknown` where it may have been carried out. Otherwise nothing was, within the deadline.
+/// After `Unknown`, the command may have been applied. Any other error means that it was not.
 pub async fn govern(site: &Site, command: Command) -> Result<Governed, GovernError> {
     let payload: Bytes = command.encode().into();
     let deadline = Instant::now() + limits::GOVERN_DEADLINE;
@@ -83,11 +78,11 @@ pub async fn govern(site: &Site, command: Command) -> Result<Governed, GovernErr
     }
 }
 
-/// How one attempt ended.
+/// The result of one attempt to propose a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Attempt {
     Over(Result<Governed, GovernError>),
-    /// It is in no log, for this reason.
+    /// The command is not in any Raft log, so a retry is safe.
     Again(GovernError),
 }
 
@@ -103,12 +98,12 @@ async fn attempt(site: &Site, payload: &Bytes, deadline: Instant) -> Attempt {
     }
 }
 
-/// Proposes to the replica of this node.
+/// Proposes to the local replica.
 async fn propose(site: &Site, payload: Bytes, deadline: Instant) -> AppendOutcome {
     let (reply, answer) = oneshot::channel();
     let reply = AppendReply::caller(reply);
     if let Some(replica) = site.board.replica(ShardId::METADATA) {
-        // Dropped unsent, the reply answers for itself.
+        // If the message is dropped, the reply's destructor sends the outcome.
         let _ = replica.cast(ReplicaMessage::Append { payload, reply });
     }
     match timeout_at(deadline, answer).await {
@@ -133,7 +128,7 @@ fn failed(node: NodeId, error: CallError) -> Attempt {
             Attempt::Over(Err(GovernError::NotTaken { node, why }))
         }
         CallError::Fault { fault: Fault { code: FaultCode::UnknownMethod, .. }, .. } => {
-            let why = "it is of an older version, that takes commands only on the node that leads".to_owned();
+            let why = "it runs an older build that does not accept forwarded commands; send the command to it directly".to_owned();
             Attempt::Over(Err(GovernError::NotTaken { node, why }))
         }
         error if error.is_certainly_unsent() => Attempt::Again(GovernError::Unreached { node, why: error }),
@@ -145,14 +140,14 @@ fn failed(node: NodeId, error: CallError) -> Attempt {
     }
 }
 
-/// Takes a command that another node forwards.
+/// Handles a command forwarded by another node.
 pub fn serve(site: &Site, body: Bytes, answer: Answer) {
-    // A committed command that cannot be read stops every node: it must not come so far.
+    // Reject it before proposing: a committed command that cannot be decoded would stop every node.
     if let Err(error) = Command::decode(&body) {
         answer.send(Err(Fault::application(error.to_string().into())));
         return;
     }
-    // Dropped where no replica runs here, the reply says that the outcome is unknown.
+    // If no replica runs here, dropping the reply reports an unknown outcome.
     let reply = AppendReply::peer(answer);
     if let Some(replica) = site.board.replica(ShardId::METADATA) {
         let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
@@ -168,7 +163,7 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     #[test]
-    fn what_a_command_did_travels_between_nodes() {
+    fn a_command_result_round_trips() {
         let why = CommandRefusal::NoMember { node: NODE };
         for applied in [Applied::Nothing, Applied::ReplicationSet { copies: 3 }, Applied::Refused { why }] {
             let outcome = AppendOutcome::Governed(applied.into());
@@ -177,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_keeps_its_class_and_its_words() {
+    fn a_rejection_keeps_its_error_class_and_message() {
         let carried = |why| Governed::from(Applied::Refused { why });
-        let never = Governed::Refused { class: Class::Refuse, why: "node 2 is no member of the cluster".to_owned() };
+        let never = Governed::Refused { class: Class::Refuse, why: "node 2 is not a member of the cluster".to_owned() };
         assert_eq!(carried(CommandRefusal::NoMember { node: NODE }), never);
         assert!(matches!(carried(CommandRefusal::NotFormed), Governed::Refused { class: Class::Retry, .. }));
     }
 
     #[test]
-    fn only_what_is_certainly_in_no_log_is_proposed_again() {
+    fn a_proposal_is_retried_only_if_it_is_in_no_raft_log() {
         let fault = |code| CallError::Fault { node: NODE, fault: Fault::of(code) };
         let again = |attempt: &Attempt| matches!(attempt, Attempt::Again(_));
         let unknown = Attempt::Over(Err(GovernError::Unknown));
@@ -198,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_does_not_take_the_command_is_quoted() {
+    fn the_error_includes_the_leaders_rejection_message() {
         let fault = Fault::application(Bytes::from_static(b"a command of version 3"));
         let attempt = failed(NODE, CallError::Fault { node: NODE, fault });
         let Attempt::Over(Err(error)) = attempt else { panic!("{attempt:?}") };

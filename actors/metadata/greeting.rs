@@ -1,8 +1,9 @@
-//! The hello between two nodes: what this node says of itself, and by what it judges others.
+//! The handshake between nodes: encodes this node's hello message, and decodes and validates those of its peers.
 //!
-//! A hello is two MessagePack values, the build and what such a build says. The first never changes, so that two builds which cannot
-//! read each other's second value can still say so. Behind them may come a third, the ages of data folders, and in a cluster whose level
-//! allows it a fourth, what the node let in of tenants whose rate is bounded. Builds that know of neither do not read on.
+//! A hello is a sequence of MessagePack values. The first describes the build, and the second is the build-specific payload. The format of
+//! the first never changes, so two builds that cannot decode each other's payload can still report the mismatch. An optional third value
+//! holds the generations of data directories. If the cluster version allows it, a fourth holds the bytes that the node has admitted for
+//! rate-limited tenants. Builds that do not know these two values ignore them.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use millpond::id::{Boot, ClusterId, Level, NodeId};
 
 use crate::board::{Announcement, Usage};
 
-/// What this node says of itself, and by what it judges others.
+/// The state needed to build this node's hello and to validate those of its peers.
 #[derive(Debug)]
 pub struct Greeting {
     formation: Formation,
@@ -21,70 +22,65 @@ pub struct Greeting {
     waits: Option<Waits>,
 }
 
-/// What a peer says of itself.
+/// A decoded hello from a peer.
 #[derive(Debug)]
 pub struct Greeted {
-    /// Who it is.
     pub hello: Hello,
-    /// What it announces.
     pub announced: Announcement,
-    /// What it runs.
     pub build: Build,
-    /// What it let in of tenants whose rate is bounded.
+    /// The bytes that the peer has admitted for rate-limited tenants.
     pub usage: Usage,
 }
 
-/// Why a node takes no part in a cluster yet.
+/// The reason why a node has not joined a cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waits {
-    /// Whether the cluster is there, and this node's data folder not on its roll.
+    /// Whether the cluster exists but its membership does not list this node's data directory.
     pub outside: bool,
-    /// For what, and what to do about it.
+    /// A message with the cause and the operator's next step.
     pub why: String,
 }
 
 impl Greeting {
-    /// Of this life of the node.
     pub fn new(formation: Formation, boot: Boot, build: Arc<Build>) -> Self {
         Self { formation, boot, build, waits: None }
     }
 
-    /// The same of a node that waits for something, or for nothing any more.
+    /// Sets or clears the reason why the node is waiting.
     #[must_use]
     pub fn waiting(self, waits: Option<Waits>) -> Self {
         Self { waits, ..self }
     }
 
-    /// The cluster that it belongs to.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.formation.cluster()
     }
 
-    /// Why this node takes no part in a cluster yet.
+    /// Returns the reason why this node has not joined a cluster yet.
     pub fn waits(&self) -> Option<&Waits> {
         self.waits.as_ref()
     }
 
-    /// The bytes of this node's hello.
+    /// Encodes this node's hello.
     ///
-    /// `level` is that of the cluster: builds that do not know it are kept out.
+    /// `level` is the cluster version. Builds that do not support it will be rejected.
     pub fn ours(&self, announced: &Announcement, usage: &Usage, level: Level) -> Bytes {
-        let mut bytes = rmp_serde::to_vec(&self.build.at_level(level)).expect("plain data always encodes");
+        let mut bytes = rmp_serde::to_vec(&self.build.at_level(level)).expect("serializing plain data cannot fail");
         let said = (self.formation.hello(self.boot), announced);
-        rmp_serde::encode::write(&mut bytes, &said).expect("plain data always encodes");
-        rmp_serde::encode::write(&mut bytes, self.formation.ages()).expect("plain data always encodes");
+        rmp_serde::encode::write(&mut bytes, &said).expect("serializing plain data cannot fail");
+        rmp_serde::encode::write(&mut bytes, self.formation.ages()).expect("serializing plain data cannot fail");
         if level >= Level::ACCESS {
-            rmp_serde::encode::write(&mut bytes, usage).expect("plain data always encodes");
+            rmp_serde::encode::write(&mut bytes, usage).expect("serializing plain data cannot fail");
         }
         bytes.into()
     }
 
-    /// Reads a peer's hello, and which build it is; `level` as for [`Greeting::ours`].
+    /// Decodes a peer's hello. `level` is the cluster version, as in [`Greeting::ours`].
     ///
     /// # Errors
-    /// Its build and this one cannot be in one cluster, it cannot be read, or comes from another node than it says.
+    /// Fails if the builds are incompatible, the bytes cannot be decoded, or the hello names a node other than `from`.
     pub fn read(&self, from: NodeId, mut bytes: &[u8], level: Level) -> Result<Greeted, String> {
-        let unread = |error: rmp_serde::decode::Error| format!("its hello cannot be read: {error}");
+        let unread = |error: rmp_serde::decode::Error| format!("cannot decode the peer's hello: {error}");
         let build: Build = rmp_serde::from_read(&mut bytes).map_err(unread)?;
         self.build.at_level(level).judge(from, &build).map_err(|why| why.to_string())?;
         let (mut hello, announced): (Hello, Announcement) = rmp_serde::from_read(&mut bytes).map_err(unread)?;
@@ -95,14 +91,11 @@ impl Greeting {
         if hello.node == from {
             Ok(Greeted { hello, announced, build, usage })
         } else {
-            Err(format!("it says that it is node {}", hello.node))
+            Err(format!("the peer identifies itself as node {}", hello.node))
         }
     }
 
-    /// Whether to talk to the peer.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks whether this node may communicate with the peer.
     pub fn judge(&self, hello: &Hello) -> Result<(), String> {
         self.formation.judge(hello).map_err(|why| why.to_string())
     }
@@ -127,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_is_read_by_a_build_that_understands_it_and_refused_by_name_by_another() {
+    fn a_compatible_build_decodes_a_hello_and_an_incompatible_one_reports_the_versions() {
         let announced = Announcement::new(true, 5, [ShardId(0)]);
         let next = Build { version: "7.0.0".to_owned(), ..Build::default() };
         let usage = vec![Used { tenant: 7, node: NodeId(2), boot: Boot(1), bytes: 9 }];
@@ -138,21 +131,21 @@ mod tests {
         let heard = read(&hello);
         assert_eq!((heard.hello.node, heard.announced, heard.build), (NodeId(2), announced.clone(), next.clone()));
         assert!(heard.hello.ages.is_some() && heard.usage.is_empty());
-        // A build that knows of no ages says less.
+        // Older builds omit the generations.
         let ages = rmp_serde::to_vec(&millpond::cluster::Ages::default()).unwrap();
         let shorter = &hello[..hello.len() - ages.len()];
         let heard = read(shorter).hello;
         assert_eq!((heard.node, heard.ages), (NodeId(2), None));
         let later = Versions { oldest: 90, newest: 91 };
         let mut hello = greeting(2, Build { protocol: later, ..next }).ours(&announced, &usage, Level::FIRST).to_vec();
-        // What follows the build is of a form that nobody here has seen.
+        // Simulate an unknown format after the build value.
         hello.truncate(hello.len() - ages.len() - 7);
         let refused = greeting(1, Build::default()).read(NodeId(2), &hello, Level::FIRST).unwrap_err();
         assert!(refused.contains("7.0.0 with protocol 90 to 91"), "{refused}");
     }
 
     #[test]
-    fn builds_are_kept_out_that_do_not_know_the_level_of_the_cluster() {
+    fn builds_that_do_not_support_the_cluster_version_are_rejected() {
         let (old, now) = (Build { protocol: Versions { oldest: 1, newest: 1 }, ..Build::default() }, Build::default());
         assert!(now.at_level(Level::FIRST).judge(NodeId(2), &old).is_ok());
         let raised = now.at_level(Level::PARTS);

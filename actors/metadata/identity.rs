@@ -1,5 +1,5 @@
-//! What the registry keeps of this node: who it is, the cluster it belongs to, its latest life, and the ages of data folders. The
-//! file's format is MessagePack.
+//! The node's own state in the registry: its identity, cluster, latest incarnation, and the generations of data directories. Encoded as
+//! MessagePack.
 
 use millpond::cluster::{Ages, Belonging, Identity};
 use millpond::id::Boot;
@@ -8,64 +8,51 @@ use serde::{Deserialize, Serialize};
 
 use crate::supervision::ActorError;
 
-/// This node, as the registry knows it.
+/// The node identity as persisted in the registry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoredIdentity {
-    /// Who it is.
     pub identity: Identity,
-    /// The latest life that began. The next is larger, also where the clock went back: peers drop what comes from an
-    /// earlier one.
+    /// The latest incarnation. The next one is always higher, even if the clock went backwards, because peers drop messages from earlier
+    /// incarnations.
     pub boot: Boot,
 }
 
 impl StoredIdentity {
-    /// Reads it; `None` in a fresh folder. Blocking.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Reads the identity, or returns `None` for a new data directory. Blocks on disk I/O.
     pub fn read(registry: &mut Registry) -> Result<Option<Self>, ActorError> {
         let Some(stored) = registry.identity()? else { return Ok(None) };
         Ok(Some(rmp_serde::from_slice(&stored)?))
     }
 
-    /// Writes it, durable when it returns. Blocking.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Writes the identity and blocks until it is durable.
     pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
         Ok(registry.set_identity(&rmp_serde::to_vec(self)?)?)
     }
 }
 
-/// The ages of folders, as the registry knows them.
+/// The generations of data directories as persisted in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredAges {
-    /// The age of this folder, and what was heard of others.
+    /// The generation of this data directory and the last known generations of its peers.
     pub ages: Ages,
-    /// The newest generation of the log when this life began: the log never goes back behind it.
+    /// The newest WAL generation at the start of this incarnation. The WAL never falls below it.
     pub log: u64,
 }
 
 impl StoredAges {
-    /// Reads them; none in a folder that no build with ages has written to. Blocking.
-    ///
-    /// # Errors
-    /// They cannot be read.
+    /// Reads the generations, or returns the default if only older builds have used the directory. Blocks on disk I/O.
     pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
         let Some(stored) = registry.ages()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
-    /// Writes them, durable when it returns. Blocking.
-    ///
-    /// # Errors
-    /// They cannot be written.
+    /// Writes the generations and blocks until they are durable.
     pub fn write(&self, registry: &mut Registry) -> Result<(), ActorError> {
         Ok(registry.set_ages(&rmp_serde::to_vec(self)?)?)
     }
 }
 
-/// Writes these ages, durable when it returns. Blocking.
+/// Updates the stored generations and blocks until they are durable.
 pub(super) fn record_ages(registry: &mut Registry, ages: Ages) -> Result<Ages, String> {
     let stored = StoredAges::read(registry).map_err(|error| error.to_string())?;
     let stored = StoredAges { ages, ..stored };
@@ -73,10 +60,10 @@ pub(super) fn record_ages(registry: &mut Registry, ages: Ages) -> Result<Ages, S
     Ok(stored.ages)
 }
 
-/// Writes that this node belongs to a cluster, durable when it returns. Blocking.
+/// Records this node's cluster membership and blocks until it is durable.
 pub(super) fn record_formation(registry: &mut Registry, belonging: &Belonging) -> Result<(), String> {
     let stored = StoredIdentity::read(registry).map_err(|error| error.to_string())?;
-    let mut stored = stored.ok_or("the registry holds no identity")?;
+    let mut stored = stored.ok_or("the registry contains no node identity")?;
     stored.identity.belongs = Some(belonging.clone());
     stored.write(registry).map_err(|error| error.to_string())
 }

@@ -1,7 +1,7 @@
-//! Hands the leadership of a shard to a node, also where another node leads it.
+//! Transfers the leadership of a shard to a given node, forwarding the request if another node is the leader.
 //!
-//! The body of the call is MessagePack of the shard and the node, the answer MessagePack of the outcome. A good outcome says only
-//! that the leader was asked: the replica hands over a moment later, or not. Who ought to lead is decided elsewhere.
+//! The request body is the shard and the target node, and the response is the result, both in MessagePack. Success means only that the
+//! leader received the request: the transfer happens later and may still fail. This module does not choose the target.
 
 use bytes::Bytes;
 use millpond::class::Class;
@@ -16,53 +16,38 @@ use crate::links::Answer;
 use crate::messages::ReplicaMessage;
 use crate::site::Site;
 
-/// Why leadership is not handed over.
+/// The error of a leadership transfer request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HandOverError {
-    /// Nobody leads, as far as this node knows.
-    #[error("{shard} has no leader that this node knows; try again")]
+    #[error("{shard} has no known leader; try again")]
     NoLeader {
-        /// The shard.
         shard: ShardId,
     },
-    /// The node that was asked does not lead any more.
-    #[error("node {node} does not lead {shard} any more; try again")]
+    #[error("node {node} is no longer the leader of {shard}; try again")]
     NotLeader {
-        /// Who was asked.
         node: NodeId,
-        /// The shard.
         shard: ShardId,
     },
-    /// No voter is there.
-    #[error("node {node} holds no replica of {shard} that votes")]
+    #[error("node {node} has no voting replica of {shard}")]
     NotHeld {
-        /// The node.
         node: NodeId,
-        /// The shard.
         shard: ShardId,
     },
-    /// The node is gone, far behind, or says that it must not lead.
-    #[error("node {node} cannot lead {shard} now: it is not connected, far behind, about to stop, or its disk is full")]
+    #[error("node {node} cannot lead {shard} now: it is disconnected, far behind or shutting down, or its disk is full")]
     Unfit {
-        /// The node.
         node: NodeId,
-        /// The shard.
         shard: ShardId,
     },
-    /// The node that leads did not answer as it should.
-    #[error("node {node}, which leads {shard}, was not reached: {why}; try again")]
+    /// The call to the leader failed or its response could not be decoded.
+    #[error("cannot reach node {node}, the leader of {shard}: {why}; try again")]
     Unreached {
-        /// Who leads.
         node: NodeId,
-        /// The shard.
         shard: ShardId,
-        /// Why not.
         why: String,
     },
 }
 
 impl HandOverError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::NoLeader { .. } | Self::NotLeader { .. } | Self::Unfit { .. } | Self::Unreached { .. } => {
@@ -73,10 +58,7 @@ impl HandOverError {
     }
 }
 
-/// Asks whoever leads a shard to let a node lead it. Fine where it does.
-///
-/// # Errors
-/// Nobody was asked, and why.
+/// Asks the leader of `shard` to transfer leadership to `to`. Succeeds immediately if `to` is already the leader.
 pub async fn hand_over(site: &Site, shard: ShardId, to: NodeId) -> Result<(), HandOverError> {
     let held = site.board.cluster().borrow().placement(shard).is_some_and(|group| group.replicas.contains_key(&to));
     if !held {
@@ -89,21 +71,21 @@ pub async fn hand_over(site: &Site, shard: ShardId, to: NodeId) -> Result<(), Ha
     if leader == site.env.node {
         return hand_over_here(site, shard, to);
     }
-    let body = rmp_serde::to_vec(&(shard, to)).expect("two numbers always encode").into();
+    let body = rmp_serde::to_vec(&(shard, to)).expect("serializing two integers cannot fail").into();
     let unreached = |why: String| HandOverError::Unreached { node: leader, shard, why };
     let answer = site.links.call(leader, Method::Transfer, body, limits::FORWARD_DEADLINE).await;
     let answer = answer.map_err(|error| unreached(error.to_string()))?;
     rmp_serde::from_slice(&answer).unwrap_or_else(|error| Err(unreached(error.to_string())))
 }
 
-/// Takes the question of another node.
+/// Handles a leadership transfer request from another node.
 pub fn serve(site: &Site, body: &Bytes, answer: Answer) {
     let outcome = match rmp_serde::from_slice(body) {
         Ok((shard, to)) => {
             let outcome = hand_over_here(site, shard, to);
-            Ok(rmp_serde::to_vec(&outcome).expect("plain data always encodes").into())
+            Ok(rmp_serde::to_vec(&outcome).expect("serializing plain data cannot fail").into())
         }
-        Err(_) => Err(Fault::application(Bytes::from_static(b"not a shard and a node"))),
+        Err(_) => Err(Fault::application(Bytes::from_static(b"cannot decode the request: expected a shard id and a node id"))),
     };
     answer.send(outcome);
 }
@@ -116,7 +98,7 @@ fn hand_over_here(site: &Site, shard: ShardId, to: NodeId) -> Result<(), HandOve
     replica.cast(ReplicaMessage::Transfer(to)).map_err(|_| HandOverError::NotLeader { node, shard })
 }
 
-/// Whether the replica of this node leads, and may let the other do so.
+/// Checks that the local replica is the leader and that `to` is eligible to take over.
 fn check(standing: &Standing, node: NodeId, to: NodeId, fit: bool) -> Result<(), HandOverError> {
     let shard = standing.shard;
     if standing.role != Role::Leader {
@@ -157,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_follower_that_follows_closely_is_let_lead() {
+    fn leadership_is_transferred_only_to_an_active_up_to_date_voter() {
         let to = |node, fit| check(&leader(), HERE, NodeId(node), fit);
         assert_eq!(to(2, true), Ok(()));
         assert_eq!(to(2, false), Err(HandOverError::Unfit { node: NodeId(2), shard: SHARD }));
@@ -168,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_lead_hands_nothing_over() {
+    fn a_follower_cannot_transfer_leadership() {
         let follower = Standing { role: Role::Follower, ..leader() };
         let refused = check(&follower, HERE, NodeId(2), true).unwrap_err();
-        assert_eq!((refused.class(), refused.to_string().contains("does not lead")), (Class::Retry, true));
+        assert_eq!((refused.class(), refused.to_string().contains("is no longer the leader")), (Class::Retry, true));
     }
 }

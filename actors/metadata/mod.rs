@@ -1,18 +1,19 @@
-//! `metadata`: forms the cluster, and supervises this node's replica of the metadata group.
+//! The `metadata` actor: forms the cluster and supervises this node's replica of the metadata group.
 //!
-//! Parent: `node`. It hears the hellos of peers and the changes of the cluster, and asks `cluster::Formation` what to do:
-//! - A formation is written to the registry before anything may be voted on.
-//! - While the cluster does not have this store on its roll, the node waits outside.
-//! - Where the cluster had this store and has it no longer, the process ends.
-//! - Where the data folder is an older copy, that is written to the registry, and the process starts again and sets it aside.
+//! Parent: `node`. It passes peer hellos and cluster state changes to `cluster::Formation` and acts on the decision:
+//! - Cluster formation is persisted in the registry before the node may vote.
+//! - If the cluster's membership does not list this data directory, the node waits to be added.
+//! - If this data directory was removed from the membership, the process exits.
+//! - If the data directory is a stale copy, the actor records that in the registry. The process then restarts and quarantines the
+//!   directory.
 //!
-//! It raises the age of the folder every few seconds, and tells it once it is durable. A life of a peer that it has not heard of
-//! before is written down at once.
+//! The actor increments the generation of the data directory every few seconds and announces it once it is durable. A new incarnation of a
+//! peer is persisted promptly.
 //!
-//! Where tokens are used, it confirms every second that the cluster state is current (`confirm.rs`).
+//! If tokens are in use, it confirms every second that the local cluster state is current (`confirm.rs`).
 //!
-//! While the cluster has no identity and this node leads the group, it proposes the first entry. A restart begins with what the
-//! registry says and the hellos that follow.
+//! If this node leads the group and the cluster has no id yet, the actor proposes the first entry. After a restart it rebuilds its state
+//! from the registry and from subsequent hellos.
 
 mod confirm;
 pub mod govern;
@@ -50,24 +51,23 @@ use crate::site::Site;
 use crate::site::registry::SharedRegistry;
 use crate::supervision::{Actor, ActorError, Children, Own};
 
-/// What the metadata supervisor is told.
 #[derive(Debug)]
 pub enum MetadataMessage {
-    /// A peer said who it is.
+    /// A peer sent a hello.
     Greeted(Hello),
-    /// A peer's link is gone.
+    /// A peer disconnected.
     Parted(NodeId),
-    /// The metadata group applied something: see who belongs to the cluster.
+    /// The metadata group applied an entry, so the membership may have changed.
     ClusterChanged,
-    /// The formation is durable, or why not.
+    /// The result of persisting the cluster formation.
     Recorded(Result<Belonging, String>),
-    /// These ages are durable, or why not.
+    /// The result of persisting the generations.
     Aged(Result<Ages, String>),
-    /// It is durable that the data folder is to be set aside, and why; or why not.
+    /// The result of marking the data directory for quarantine. `Ok` holds the reason for the quarantine.
     Aside(Result<String, String>),
-    /// Another process of this node runs at this address.
+    /// Another process with this node's id is running at this address.
     Twin(String),
-    /// See whether the first entry is to be proposed.
+    /// Triggers periodic work, such as proposing the first entry.
     Tick,
 }
 
@@ -75,33 +75,30 @@ pub enum MetadataMessage {
 #[derive(Debug)]
 pub struct Metadata;
 
-/// What the metadata supervisor starts with.
 #[derive(Clone, Debug)]
 pub struct MetadataArguments {
-    /// The node's handles.
     pub site: Site,
-    /// Where the identity is kept.
+    /// Persists the node identity.
     pub registry: SharedRegistry,
-    /// Where this node's greeting is published.
+    /// Publishes this node's handshake state.
     pub greeting: watch::Sender<Arc<Greeting>>,
 }
 
-/// The state of the metadata supervisor.
 #[derive(Debug)]
 pub struct MetadataState {
-    /// The level at which the cluster begins, where this node proposed the first entry.
+    /// The initial cluster version, if this node proposed the first entry.
     begins_at: Level,
-    /// For how many ticks it has waited for nodes that form the cluster to say which level they know.
+    /// The number of ticks spent waiting for the founding nodes to report the newest cluster version they support.
     unheard: u32,
     myself: Own<MetadataMessage>,
     arguments: MetadataArguments,
     formation: Formation,
     phase: Phase,
-    /// Who belongs to the cluster in the greeting that was published last.
+    /// The membership in the last published handshake state.
     published: BTreeMap<NodeId, Enrolled>,
-    /// The ages of folders as the registry has them, and when they were written.
+    /// The generations in the registry, and the time of the last write.
     stored: (Ages, Instant),
-    /// Whether they are being written.
+    /// Whether a write of the generations is in progress.
     storing: bool,
     confirmer: Confirmer,
     children: Children,
@@ -109,7 +106,7 @@ pub struct MetadataState {
 
 #[derive(Debug)]
 enum Phase {
-    /// For what, as last told; at first for nothing.
+    /// Holds the last logged reason for waiting, initially `None`.
     Waiting(Option<Waits>),
     Recording,
     Formed(Belonging),
@@ -127,14 +124,14 @@ impl Actor for Metadata {
     ) -> Result<MetadataState, ActorError> {
         let (identity, ages) = {
             let mut registry = arguments.registry.lock();
-            let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry holds no identity")?;
+            let stored = StoredIdentity::read(&mut registry)?.ok_or("the registry contains no node identity")?;
             (stored.identity, StoredAges::read(&mut registry)?.ages)
         };
         let formation = Formation::new(settings(&arguments.site), identity).aged(ages.clone());
         drop(myself.cast_every(limits::FORMATION_TICK, || MetadataMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), arguments.site.board.cluster().subscribe());
         tokio::spawn(async move {
-            // Ends with this life of the actor, or with the board.
+            // Exits when this incarnation of the actor stops or the shared node state is dropped.
             while watcher.cast(MetadataMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
         let (watcher, mut twin) = (myself.clone(), arguments.site.links.twin());
@@ -172,7 +169,7 @@ impl Actor for Metadata {
     ) -> Result<(), ActorError> {
         match message {
             MetadataMessage::Greeted(hello) => {
-                // A peer that is refused counts as well: it may be the proof that this store is the wrong one.
+                // A rejected peer still counts: its hello may show that this node has the wrong data directory.
                 let _ = state.formation.met(hello);
                 state.decide();
                 state.keep_ages();
@@ -186,7 +183,7 @@ impl Actor for Metadata {
                 }
             }
             MetadataMessage::Recorded(outcome) => {
-                let belonging = outcome.map_err(|error| format!("the formation cannot be written: {error}"))?;
+                let belonging = outcome.map_err(|error| format!("cannot persist the cluster formation: {error}"))?;
                 state.formation.recorded(belonging);
                 state.phase = Phase::Waiting(None);
                 state.decide();
@@ -222,7 +219,7 @@ impl MetadataState {
         let unchanged = self.formation.roll().is_some_and(|roll| roll.nodes == self.published);
         match &self.phase {
             Phase::Recording => return,
-            // Each peer says the same every few seconds.
+            // Peers repeat the same hello every few seconds.
             Phase::Formed(_) if unchanged && !self.formation.is_over() => return,
             Phase::Waiting(_) | Phase::Formed(_) => {}
         }
@@ -247,7 +244,7 @@ impl MetadataState {
                 let (why, registry) = (why.to_string(), self.arguments.registry.clone());
                 self.write(MetadataMessage::Aside, move || {
                     let marked = registry.lock().set_aside(&why);
-                    marked.map_err(|error| format!("{why}. That cannot be written: {error}"))?;
+                    marked.map_err(|error| format!("{why}. Cannot record this in the registry: {error}"))?;
                     Ok(why)
                 });
             }
@@ -259,7 +256,7 @@ impl MetadataState {
         self.publish();
     }
 
-    /// Publishes what this node says of itself, and by what it judges others.
+    /// Publishes the state that is used to build this node's hello and to validate those of its peers.
     fn publish(&self) {
         let waits = if let Phase::Waiting(waits) = &self.phase { waits.clone() } else { None };
         let (formation, site) = (self.formation.clone(), &self.arguments.site);
@@ -271,7 +268,7 @@ impl MetadataState {
         let site = &self.arguments.site;
         let others = site.config.cluster.nodes.iter().filter(|member| member.id != site.env.node).count();
         let alone = missing.len() == others;
-        // The name does not resolve, nobody listens there, the cookie differs.
+        // For example a DNS failure, a refused connection or a cookie mismatch.
         let unconnected = |node: NodeId| site.links.watch(node)?.borrow().connection.clone();
         let missing = missing.iter().map(|node| match unconnected(*node) {
             Some(why) => format!("node {node} ({why})"),
@@ -281,8 +278,8 @@ impl MetadataState {
         let refused: Vec<String> = refused.iter().map(|(node, why)| format!("node {node}: {why}")).collect();
         let mut why = format!("waiting for {}", [missing, refused].concat().join(", "));
         if alone {
-            // A cluster that has formed does not talk to a node that it does not know.
-            why.push_str(&format!("; if their cluster has formed before, run {}", add_words(&http(site))));
+            // An existing cluster does not respond to a node that is not a member.
+            why.push_str(&format!("; if these nodes have already formed a cluster, run {}", add_words(&http(site))));
         }
         Waits { outside: false, why }
     }
@@ -291,9 +288,9 @@ impl MetadataState {
         self.myself.detail("formation", &waits.why);
         if matches!(&self.phase, Phase::Waiting(before) if before.as_ref() != Some(&waits)) {
             if waits.outside {
-                tracing::warn!(reason = %waits.why, "this node does not take part");
+                tracing::warn!(reason = %waits.why, "this node is not a member of the cluster");
             } else {
-                tracing::info!(reason = %waits.why, "the cluster forms when all its nodes are connected and blank");
+                tracing::info!(reason = %waits.why, "the cluster will form once all its nodes are connected and uninitialized");
             }
             self.phase = Phase::Waiting(Some(waits));
         }
@@ -306,7 +303,7 @@ impl MetadataState {
         });
     }
 
-    /// Writes to the registry on a worker thread, and has itself told what came of it.
+    /// Runs a registry write on a worker thread and sends the result back to this actor.
     fn write<T: Send + 'static>(
         &self,
         told: fn(Result<T, String>) -> MetadataMessage,
@@ -316,16 +313,16 @@ impl MetadataState {
         let work = move || {
             let _guard = on_panic({
                 let myself = myself.clone();
-                move || drop(myself.cast(told(Err("writing it panicked".to_owned()))))
+                move || drop(myself.cast(told(Err("the registry write panicked".to_owned()))))
             });
-            // A supervisor that is gone reads the registry anew.
+            // If the actor has stopped, its next incarnation rereads the registry.
             let _ = myself.cast(told(write()));
         };
         self.arguments.site.env.blocking.run(Lane::Work, Box::new(work));
     }
 
-    /// Raises the age of the folder when it is time, and soon where a peer began a life that is not on disk yet. A node without peers
-    /// has nobody to tell.
+    /// Increments and persists the generation of the data directory periodically, and sooner if a peer restart is not yet on disk. Does
+    /// nothing on a node without peers.
     fn keep_ages(&mut self) {
         let (stored, since) = &self.stored;
         let ages = self.formation.ages();
@@ -344,15 +341,15 @@ impl MetadataState {
         match outcome {
             Ok(ages) => {
                 for store in ages.news_for(&self.stored.0) {
-                    tracing::info!(%store, "a new life of a peer is on record");
+                    tracing::info!(%store, "recorded a peer restart");
                 }
                 self.formation.raised(&ages);
                 self.stored = (ages, Instant::now());
                 self.publish();
             }
             Err(error) => {
-                // The disk may be full. The folder stays as old as it was told to be.
-                tracing::debug!(%error, "the age of the data folder cannot be written");
+                // The disk may be full. Keep announcing the last durable generation.
+                tracing::debug!(%error, "cannot persist the generation of the data directory");
                 self.stored.1 = Instant::now();
             }
         }
@@ -376,10 +373,10 @@ impl MetadataState {
         self.children.add(scrubber_spec(site, ShardId::METADATA, &folder));
     }
 
-    /// Proposes the first entry until it is applied, and the level at which the cluster begins.
+    /// Proposes the first entry and the initial cluster version until they are applied.
     fn tick(&mut self) {
         if matches!(self.phase, Phase::Waiting(_)) {
-            // Why a node is not connected may have changed.
+            // The reason why a node is not connected may have changed.
             self.decide();
         }
         let Phase::Formed(Belonging { formed, .. }) = &self.phase else { return };
@@ -389,7 +386,7 @@ impl MetadataState {
         let cluster = board.cluster().borrow().clone();
         let mut commands = Vec::new();
         if cluster.identity().is_none() {
-            // All were connected a moment ago. One that has died since must not keep the others.
+            // All founding nodes were connected a moment ago. One that has died since must not block the others.
             let first = Cluster::first_level(formed, &board.levels());
             if first.is_none() && self.unheard < limits::FOUNDERS_HEARD_TICKS {
                 self.unheard += 1;
@@ -402,7 +399,7 @@ impl MetadataState {
             commands.push(Command::RaiseLevel { level: self.begins_at });
         }
         for command in commands {
-            // Where it is not taken the next tick proposes again.
+            // If the proposal is dropped, the next tick retries.
             let (payload, reply) = (command.encode().into(), AppendReply::nobody());
             let _ = replica.cast(ReplicaMessage::Append { payload, reply });
         }
@@ -424,23 +421,23 @@ impl MetadataState {
     }
 }
 
-/// Where clients reach this node, `host:port`.
+/// Returns this node's HTTP address as `host:port`.
 pub fn http(site: &Site) -> String {
     site.config.cluster.node(site.env.node).map_or_else(String::new, |member| member.http.as_str().to_owned())
 }
 
-/// What to do about a node that is outside a cluster.
+/// Returns an error message that tells the operator how to add this node to the cluster.
 fn outside_words(outside: &Outside, http: &str) -> String {
     let Outside { node, store, cluster, recorded } = outside;
     match recorded {
         None => format!(
-            "this node's data folder (store {store}) is not on the roll of cluster {cluster}, which has no node {node}: run {}",
+            "node {node} (data directory {store}) is not a member of cluster {cluster}: run {}",
             add_words(http)
         ),
         Some(recorded) => format!(
-            "this node's data folder (store {store}) is not on the roll of cluster {cluster}, which has node {node} with \
-             another one (store {recorded}): if that folder is still there, start the node with it; if it is lost, run `millpond \
-             node replace http://{http} --to http://ANY-NODE-OF-THE-CLUSTER`. Never put an older copy of it back"
+            "node {node} has data directory {store}, but cluster {cluster} expects {recorded}: if that directory still exists, \
+             start the node with it; if it is lost, run `millpond node replace http://{http} --to http://ANY-NODE-OF-THE-CLUSTER`. \
+             Never restore an older copy of it"
         ),
     }
 }
@@ -456,7 +453,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_outside_is_told_the_command_that_lets_it_in() {
+    fn the_message_for_a_non_member_includes_the_command_to_join() {
         let new = Outside { node: NodeId(4), store: StoreId(7), cluster: ClusterId(9), recorded: None };
         let words = outside_words(&new, "10.0.0.4:3100");
         assert!(words.contains("`millpond node add http://10.0.0.4:3100 --to "), "{words}");

@@ -1,11 +1,10 @@
-//! What the configuration says about forming a cluster, in the words of `cluster::Formation`.
+//! Converts the configuration into the settings of `cluster::Formation`.
 
 use millpond::cluster::{Fingerprint, Settings};
 use millpond::config::KeyPrint;
 
 use crate::site::Site;
 
-/// What the configuration says about forming.
 pub fn settings(site: &Site) -> Settings {
     let cluster = &site.config.cluster;
     Settings {
@@ -15,7 +14,7 @@ pub fn settings(site: &Site) -> Settings {
     }
 }
 
-/// The hashes of the settings, as nodes compare them.
+/// Returns the hashes of the settings that nodes compare during the handshake.
 fn fingerprint(prints: &[KeyPrint]) -> Fingerprint {
     let of = |lasting: bool| {
         let prints = prints.iter().filter(|print| print.lasting == lasting);

@@ -1,13 +1,11 @@
-//! `placer`: decides where replicas and leaders should be.
+//! The `placer` actor: decides where replicas and leaders should be.
 //!
-//! On the node that leads the metadata group it places the shards of a new cluster, plans moves of replicas and tends them. On
-//! every node it hands on leadership until each node leads its share. A node whose disk is full, or that is about to stop,
-//! hands on all of it.
+//! On the leader of the metadata group, it places the shards of a new cluster, plans replica moves and drives them to completion. On every
+//! node, it transfers leadership until leaders are balanced. A node that has a full disk or is shutting down transfers all its leaderships.
 //!
-//! Parent: `node`. It receives its own ticks, the reports that it asks other nodes for, and questions about the plan. It reads the
-//! board. It proposes commands to the metadata replica of this node and asks replicas of this node to hand leadership over.
-//! The decisions themselves are in `placement` and `cluster`. After a restart, or where another node leads, it begins
-//! without reports and counts anew for how long nodes have been gone.
+//! Parent: `node`. It receives its own ticks, reports requested from other nodes, and requests for the plan. It reads the shared node
+//! state, proposes commands to the local metadata replica, and asks local replicas to transfer leadership. The decision logic is in
+//! `placement` and `cluster`. After a restart or a leader change, it starts without reports and resets the timers of unreachable nodes.
 
 pub mod plan;
 pub mod report;
@@ -33,51 +31,48 @@ use crate::messages::append::AppendReply;
 use crate::site::Site;
 use crate::supervision::{Actor, ActorError, Own, ROOT};
 
-/// What the placer is told.
 #[derive(Debug)]
 pub enum PlacerMessage {
-    /// Look at the board.
     Tick,
-    /// A node reports.
+    /// A node's response to a report request.
     Reported(NodeId, NodeReport),
-    /// Somebody asks for the plan.
+    /// A request for the current plan.
     Asked(PlanReply),
 }
 
-/// Ticks of which one alone is acted on while nothing moves.
+/// While no move is in progress, the placer acts only once per this many ticks.
 const TICKS_AT_REST: u32 = (limits::PLACER_TICK.as_millis() / limits::PLACER_TICK_MOVING.as_millis()) as u32;
 
-/// Who asks for the plan. Dropped, it says that there is none.
+/// The reply channel of a plan request. Dropping it signals that there is no plan.
 #[derive(Debug)]
 pub enum PlanReply {
-    /// A task of this node.
+    /// A task on this node.
     Here(oneshot::Sender<Plan>),
-    /// Another node.
     Peer(Answer),
 }
 
 impl PlanReply {
     fn send(self, plan: Option<Plan>) {
         match (self, plan) {
-            // A task that gave up does not listen any more.
+            // The requester may have timed out.
             (Self::Here(reply), Some(plan)) => drop(reply.send(plan)),
             (Self::Here(_), None) => {}
             (Self::Peer(answer), Some(plan)) => {
-                answer.send(Ok(rmp_serde::to_vec(&plan).expect("plain data always encodes").into()));
+                answer.send(Ok(rmp_serde::to_vec(&plan).expect("serializing plain data cannot fail").into()));
             }
             (Self::Peer(answer), None) => {
-                let why = b"this node does not lead the metadata group";
+                let why = b"this node is not the leader of the metadata group";
                 answer.send(Err(Fault::application(Bytes::from_static(why))));
             }
         }
     }
 }
 
-/// What to say where there is no plan.
-pub const NO_PLAN: &str = "the node that leads the metadata group does not say which moves should begin; try again";
+/// The error message for an unavailable plan.
+pub const NO_PLAN: &str = "cannot get the move plan from the leader of the metadata group; try again";
 
-/// What is under way and what should begin, as the node knows it that leads the metadata group; `None` where that is not
-/// known or does not answer.
+/// Fetches the running and proposed moves from the leader of the metadata group. Returns `None` if the leader is unknown or does not
+/// respond.
 pub async fn plan(site: &Site) -> Option<Plan> {
     let leader = site.board.leader(ShardId::METADATA)?;
     if leader == site.env.node {
@@ -89,18 +84,17 @@ pub async fn plan(site: &Site) -> Option<Plan> {
     rmp_serde::from_slice(&asked.ok()?).ok()
 }
 
-/// Places shards, plans moves and spreads leaders.
+/// Places shards, plans moves and balances leaders.
 #[derive(Debug)]
 pub struct Placer;
 
-/// The state of a placer.
 #[derive(Debug)]
 pub struct PlacerState {
     myself: Own<PlacerMessage>,
     site: Site,
-    /// What nodes said lately, and when; nothing where this node does not plan.
+    /// The latest report of each node and the time it arrived. Empty unless this node is the planner.
     reports: BTreeMap<NodeId, (Instant, NodeReport)>,
-    /// Since when nodes have been gone.
+    /// The time since which each node has been unreachable.
     gone: BTreeMap<NodeId, Instant>,
     ticks: u32,
 }
@@ -157,7 +151,7 @@ impl PlacerState {
         self.ask();
     }
 
-    /// What a report says of a move is acted on at once.
+    /// Stores a report and advances the running moves without waiting for the next tick.
     fn reported(&mut self, node: NodeId, report: NodeReport) {
         let cluster = self.site.board.cluster().borrow().clone();
         if self.plans(&cluster) {
@@ -172,13 +166,13 @@ impl PlacerState {
         }
     }
 
-    /// Whether this node leads the metadata group of a cluster that is formed.
+    /// Returns whether the cluster is formed and this node leads the metadata group.
     fn plans(&self, cluster: &Cluster) -> bool {
         let metadata = self.site.board.standing(ShardId::METADATA);
         cluster.identity().is_some() && metadata.is_some_and(|standing| standing.role == Role::Leader)
     }
 
-    /// Takes the time of who is not there.
+    /// Refreshes the local report, expires old reports and tracks since when nodes have been unreachable.
     fn look(&mut self, cluster: &Cluster) {
         let (now, node) = (Instant::now(), self.site.env.node);
         self.reports.insert(node, (now, NodeReport::of(&self.site)));
@@ -201,13 +195,13 @@ impl PlacerState {
         say(&Facts { cluster, reports: &reports, gone: &gone, grace })
     }
 
-    /// Asks every node that is connected for its report.
+    /// Requests a report from every connected node.
     fn ask(&self) {
         for peer in self.site.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected) {
             let (node, myself) = (peer.node, self.myself.clone());
             let call = self.site.links.call(node, Method::Report, Bytes::new(), limits::PLACER_TICK);
             tokio::spawn(async move {
-                // A node that does not answer is asked again with the next tick.
+                // If the node does not respond, the next tick retries.
                 if let Some(report) = call.await.ok().and_then(|bytes| NodeReport::decode(&bytes)) {
                     let _ = myself.cast(PlacerMessage::Reported(node, report));
                 }
@@ -223,7 +217,7 @@ impl PlacerState {
         plans.then(|| self.on_facts(&cluster, plan))
     }
 
-    /// Shows the moves under way in the tree.
+    /// Publishes the running moves in the actor tree.
     fn show(&self, cluster: &Cluster) {
         let stages = self.on_facts(cluster, |facts| facts.stages());
         let nodes = |seats: &mut dyn Iterator<Item = Seat>| {
@@ -240,7 +234,8 @@ impl PlacerState {
         self.myself.detail("moves", if words.is_empty() { "none".to_owned() } else { words.join("; ") });
     }
 
-    /// Where it is not taken the next tick proposes again: each command is looked at by the state that it meets.
+    /// Proposes without waiting for the result. If the proposal is dropped, the next tick retries. Duplicates are safe, because each
+    /// command is validated when it is applied.
     fn propose(&self, command: &Command) {
         if let Some(replica) = self.site.board.replica(ShardId::METADATA) {
             let (payload, reply) = (command.encode().into(), AppendReply::nobody());
@@ -249,22 +244,22 @@ impl PlacerState {
     }
 }
 
-/// Where the shards of a new cluster live. The command is refused where there is a map already.
+/// Returns the command that places the shards of a new cluster. It is rejected if a shard map already exists.
 fn first_map(site: &Site, cluster: &Cluster) -> Option<Command> {
     let settings = &site.config.cluster;
-    // A node may have joined, or be about to leave, before there was anything to place.
+    // A node may have joined or started draining before the first placement.
     let active = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let nodes: BTreeSet<NodeId> = active.map(|(node, _)| *node).collect();
     if nodes.is_empty() {
         return None;
     }
-    let copies = usize::try_from(settings.replication).expect("a handful");
+    let copies = usize::try_from(settings.replication).expect("the replication factor fits in usize");
     let mut map = plan_initial(&nodes, settings.shards, copies, &mut cluster.replica_ids());
     map.epoch = Epoch(cluster.shards().epoch.0 + 1);
     Some(Command::PlaceShards { map })
 }
 
-/// Each node hands on what it leads beyond its share, and everything while it is not fit to lead.
+/// Transfers the leaderships that exceed this node's share, or all of them if the node is not eligible to lead.
 fn spread_leaders(site: &Site) {
     let node = site.env.node;
     if !site.board.is_fit() {
@@ -285,7 +280,8 @@ fn spread_leaders(site: &Site) {
     }
 }
 
-/// Asks every replica that leads here to let a peer lead that has the log. Whether one still leads.
+/// Asks every local leader to transfer leadership to its most up-to-date eligible follower. Returns whether this node still leads any group
+/// that has followers.
 pub fn leave_leadership(site: &Site) -> bool {
     let standings = site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA));
     let led = standings.filter(|standing| standing.role == Role::Leader && !standing.followers.is_empty());

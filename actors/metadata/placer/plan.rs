@@ -1,8 +1,8 @@
-//! Turns the reports of all nodes into the facts that moves are planned by: which go on, which should begin, how far each is. The
-//! decisions are in `placement` and `cluster`.
+//! Derives the inputs of move planning from the reports of all nodes: which moves can advance, which should start, and the stage of each.
+//! The decision logic is in `placement` and `cluster`.
 //!
-//! A node counts as gone when it is not connected and no connected leader sees it alive. If only the link between two nodes is
-//! cut, both are still there.
+//! A node counts as unreachable only if it is disconnected from the planner and no reporting leader sees it as active. A broken link
+//! between two nodes therefore leaves both alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,46 +14,45 @@ use serde::{Deserialize, Serialize};
 
 use super::report::{Led, NodeReport};
 
-/// What the planning node has before it.
+/// The inputs of move planning.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
-    /// The state of the metadata group.
     pub cluster: &'a Cluster,
-    /// What nodes said lately, the planning node among them.
+    /// The latest report of each node, including the planning node.
     pub reports: &'a BTreeMap<NodeId, &'a NodeReport>,
-    /// For how long nodes have been gone.
+    /// How long each unreachable node has been unreachable.
     pub gone: &'a BTreeMap<NodeId, Duration>,
-    /// After how long what they hold is moved.
+    /// How long a node may be unreachable before its replicas are moved.
     pub grace: Duration,
 }
 
-/// How far a move is.
+/// The progress of a move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
-    /// Nobody leads the group, as far as is known.
+    /// The group has no known leader.
     WaitsForLeader,
-    /// The replica does not follow yet.
+    /// The new replica is not yet a follower.
     Starting,
-    /// It copies a snapshot.
+    /// The new replica is receiving a snapshot.
     Copying,
-    /// It is sent entries.
+    /// The new replica is receiving Raft log entries.
     CatchingUp {
-        /// What it has.
+        /// The highest index that the new replica has persisted.
         matched: u64,
-        /// What there is.
+        /// The leader's commit index.
         committed: u64,
     },
-    /// The members of the group change.
+    /// The Raft membership change is in progress.
     ChangingMembers,
-    /// The cluster is told.
+    /// The end of the move is being committed to the metadata group.
     Ending,
 }
 
 impl std::fmt::Display for Stage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::WaitsForLeader => f.write_str("waits for a leader"),
+            Self::WaitsForLeader => f.write_str("waiting for a leader"),
             Self::Starting => f.write_str("starting"),
             Self::Copying => f.write_str("copying a snapshot"),
             Self::CatchingUp { matched, committed } => write!(f, "catching up, entry {matched} of {committed}"),
@@ -63,18 +62,18 @@ impl std::fmt::Display for Stage {
     }
 }
 
-/// What is under way and what should begin, for whoever asks.
+/// The running and proposed moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// How far each move is.
+    /// The stage of each running move.
     pub stages: BTreeMap<MoveId, Stage>,
-    /// The moves that should begin now.
+    /// The moves that should start now.
     pub wishes: Vec<Wish>,
-    /// The epoch of the shard map that they are planned on.
+    /// The epoch of the shard map that the plan is based on.
     pub epoch: Epoch,
 }
 
-/// The nodes that somebody hears: those that are connected, and those of replicas that a leader hears.
+/// Returns the nodes that are connected or that some leader reports as active.
 pub fn alive<'r>(
     connected: impl IntoIterator<Item = NodeId>,
     reports: impl IntoIterator<Item = &'r NodeReport>,
@@ -85,7 +84,7 @@ pub fn alive<'r>(
 }
 
 impl<'a> Facts<'a> {
-    /// The commands that carry moves on.
+    /// Returns the commands that advance the running moves.
     pub fn tend(&self) -> Vec<Command> {
         let led = self.led();
         let tended = self.cluster.moves().values().filter_map(|under_way| {
@@ -97,14 +96,14 @@ impl<'a> Facts<'a> {
         tended.collect()
     }
 
-    /// The commands that begin moves.
+    /// Returns the commands that start the proposed moves.
     pub fn begin(&self, rebalance: bool) -> Vec<Command> {
         let expects = self.cluster.shards().epoch;
         let begin = |Wish { shard, add, remove, why }| Command::BeginMove { shard, add, remove, why, expects };
         self.wishes(rebalance).into_iter().map(begin).collect()
     }
 
-    /// The moves that should begin now.
+    /// Returns the moves that should start now.
     pub fn wishes(&self, rebalance: bool) -> Vec<Wish> {
         let cluster = self.cluster;
         let observed = Observed {
@@ -115,19 +114,19 @@ impl<'a> Facts<'a> {
             moves: cluster.moves(),
             shards: self.shards(),
         };
-        let copies = usize::try_from(cluster.copies()).expect("a handful");
+        let copies = usize::try_from(cluster.copies()).expect("the replication factor fits in usize");
         let grace = u64::try_from(self.grace.as_millis()).unwrap_or(u64::MAX);
         plan_moves(&observed, &Desired::new(copies, grace, rebalance))
     }
 
-    /// How far each move is.
+    /// Returns the stage of each running move.
     pub fn stages(&self) -> BTreeMap<MoveId, Stage> {
         let led = self.led();
         let moves = self.cluster.moves().values();
         moves.map(|under_way| (under_way.id, stage(under_way, led.get(&under_way.shard).copied()))).collect()
     }
 
-    /// The latest word on each group; of two that say they lead it, the one that is further.
+    /// Returns the leader's report for each group. If two replicas claim to lead, the higher commit index wins.
     fn led(&self) -> BTreeMap<ShardId, &'a Led> {
         let mut known: BTreeMap<ShardId, &'a Led> = BTreeMap::new();
         for led in self.reports.values().flat_map(|report| &report.led) {
@@ -166,8 +165,8 @@ impl<'a> Facts<'a> {
         self.led().into_iter().map(view).collect()
     }
 
-    /// Whether a replica counts as dead: its node is gone for the grace period, or has spent the restarts that it allows it, or
-    /// its store is lost.
+    /// Returns whether a replica counts as dead: its node has been unreachable for the grace period, it has exhausted its restart budget,
+    /// or its data directory is lost.
     fn is_dead(&self, shard: ShardId, Seat { node, replica }: Seat) -> bool {
         let report = self.reports.get(&node);
         self.gone.get(&node).is_some_and(|gone| *gone >= self.grace)
@@ -175,7 +174,7 @@ impl<'a> Facts<'a> {
             || self.cluster.lost().contains(&replica)
     }
 
-    /// Whether the node that a replica comes to can still take it.
+    /// Returns whether the target node of a move can still accept the new replica.
     fn takes(&self, under_way: &Move) -> bool {
         let Some(seat) = under_way.add else { return true };
         let active = self.cluster.members().get(&seat.node).is_some_and(|member| member.state == MemberState::Active);
@@ -220,7 +219,7 @@ mod tests {
         assert!(!matches!(applied, Applied::Refused { .. }), "{applied:?}");
     }
 
-    /// Four nodes; two shards on three of them each.
+    /// Returns a cluster of four nodes with two shards of three replicas each.
     fn cluster() -> Cluster {
         let stores: BTreeMap<NodeId, StoreId> = (1..=4).map(|n| (NodeId(n), StoreId(u128::from(n)))).collect();
         let member =
@@ -234,7 +233,7 @@ mod tests {
         cluster
     }
 
-    /// The group of a shard as the first of its replicas sees it, all of them in step.
+    /// Returns a report in which the first replica leads and all followers are caught up.
     fn led(cluster: &Cluster, shard: ShardId) -> Led {
         let homes = cluster.homes(shard);
         let leader = *cluster.placement(shard).unwrap().replicas.values().next().unwrap();
@@ -256,7 +255,7 @@ mod tests {
         }
     }
 
-    /// What every node says, the first of each group leading it.
+    /// Returns a report for every node. The first replica of each group is its leader.
     fn reports(cluster: &Cluster) -> BTreeMap<NodeId, NodeReport> {
         let mut reports: BTreeMap<NodeId, NodeReport> =
             (1..=4).map(|n| (NodeId(n), NodeReport { has_room: true, ..NodeReport::default() })).collect();
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_alive_that_one_leader_hears_though_nobody_else_does() {
+    fn a_node_is_alive_if_any_leader_sees_it_as_active() {
         let cluster = cluster();
         let reports = reports(&cluster);
         let held: BTreeSet<NodeId> = cluster.homes(ShardId(0)).into_values().collect();
@@ -286,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_held_is_moved_once_it_is_gone_for_the_grace_period() {
+    fn replicas_are_moved_once_their_node_is_unreachable_for_the_grace_period() {
         let cluster = cluster();
         let reports = reports(&cluster);
         let lost = *cluster.placement(ShardId(0)).unwrap().replicas.keys().last().unwrap();
@@ -302,11 +301,11 @@ mod tests {
         let silent = BTreeMap::new();
         let gone = BTreeMap::from([(lost, GRACE)]);
         let facts = Facts { cluster: &cluster, reports: &silent, gone: &gone, grace: GRACE };
-        assert!(facts.begin(false).is_empty(), "of groups of which nothing is known nothing is moved");
+        assert!(facts.begin(false).is_empty(), "groups without a leader report must not be moved");
     }
 
     #[test]
-    fn a_move_is_followed_from_its_beginning_to_its_end_and_of_two_leaders_the_one_further_on_counts() {
+    fn a_move_passes_through_all_stages_and_the_leader_with_the_higher_commit_index_wins() {
         let mut cluster = cluster();
         let shard = ShardId(0);
         let homes: BTreeSet<NodeId> = cluster.homes(shard).into_values().collect();
@@ -351,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_takes_along_who_has_died_since_once_that_one_is_gone_for_the_grace_period() {
+    fn a_removal_is_extended_to_a_dead_replica_after_the_grace_period() {
         let mut cluster = cluster();
         let shard = ShardId(0);
         let seats: Vec<(NodeId, ReplicaId)> =
@@ -368,19 +367,19 @@ mod tests {
             (facts.stages()[&id].clone(), facts.tend())
         };
         let soon = Duration::from_secs(4);
-        assert_eq!(say(&cluster, &led, soon).1, [Command::ConfirmMove { id }], "it answered a moment ago");
+        assert_eq!(say(&cluster, &led, soon).1, [Command::ConfirmMove { id }], "the replica was recently active");
         for peer in led.peers.iter_mut().filter(|peer| peer.replica == dead) {
             (peer.active, peer.caught_up) = (false, false);
         }
-        assert_eq!(say(&cluster, &led, soon).1, vec![], "those that stay have no majority");
-        assert_eq!(say(&cluster, &led, GRACE).1, [Command::CancelMove { id }], "another had better go");
+        assert_eq!(say(&cluster, &led, soon).1, vec![], "the remaining replicas have no live majority");
+        assert_eq!(say(&cluster, &led, GRACE).1, [Command::CancelMove { id }], "the dead replica should be removed instead");
 
         apply(&mut cluster, &Command::ConfirmMove { id });
-        assert_eq!(say(&cluster, &led, soon), (Stage::ChangingMembers, vec![]), "it may come back");
+        assert_eq!(say(&cluster, &led, soon), (Stage::ChangingMembers, vec![]), "the replica may recover");
         assert_eq!(say(&cluster, &led, GRACE).1, [Command::WidenMove { id, remove: dies }]);
         apply(&mut cluster, &Command::WidenMove { id, remove: dies });
         led.members.voters.remove(&dead);
-        assert_eq!(say(&cluster, &led, GRACE), (Stage::ChangingMembers, vec![]), "one of the two has gone");
+        assert_eq!(say(&cluster, &led, GRACE), (Stage::ChangingMembers, vec![]), "only one of the two replicas has been removed");
         led.members.voters.retain(|id| *id == led.leader);
         assert_eq!(say(&cluster, &led, GRACE), (Stage::Ending, vec![Command::EndMove { id }]));
     }

@@ -1,8 +1,7 @@
-//! What a node reports to the node that plans moves: its room, what it holds, the replicas it has given up on, and the groups that
-//! it leads.
+//! A node's report to the move planner: disk space, stored bytes, failed replicas and the groups that it leads.
 //!
-//! It is asked for by `Method::Report`, with an empty body, and answered in MessagePack. What follows from it is decided
-//! in `plan.rs`. A second MessagePack value may follow the report: its [`StateAge`]. Builds that do not know it do not read on.
+//! The request is `Method::Report` with an empty body, and the response is MessagePack. `plan.rs` interprets the reports. A second
+//! MessagePack value, the [`StateAge`], may follow the report. Older builds ignore it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,23 +16,22 @@ use crate::board::{Follower, Phase, Standing};
 use crate::site::Site;
 use crate::tree::ActorState;
 
-/// One node, as it sees itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Whether its disk has room for more.
+    /// Whether the disk has enough free space to accept writes.
     pub has_room: bool,
-    /// Bytes of sealed segments.
+    /// The total size of sealed segments.
     pub bytes: u64,
-    /// Replicas that have spent the restarts they are allowed.
+    /// The replicas that have exhausted their restart budget.
     pub given_up: BTreeMap<ShardId, ReplicaId>,
-    /// The groups that it leads.
+    /// The groups that this node leads.
     pub led: Vec<Led>,
-    /// How current its cluster state is, if it has ever confirmed that.
+    /// The freshness of the node's cluster state, if it has ever been confirmed.
     #[serde(skip)]
     pub state: Option<StateAge>,
 }
 
-/// How current the cluster state of a node is.
+/// The freshness of a node's cluster state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateAge {
     /// The last entry of the metadata group that the node has applied.
@@ -42,42 +40,36 @@ pub struct StateAge {
     pub age: Duration,
 }
 
-/// One group, as its leader sees it.
+/// The state of a Raft group as reported by its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Led {
-    /// Which.
     pub shard: ShardId,
-    /// The leader.
     pub leader: ReplicaId,
-    /// Bytes of sealed segments of one replica.
+    /// The total size of one replica's sealed segments.
     pub bytes: u64,
-    /// The members, as far as the leader has applied its log.
+    /// The membership as of the leader's applied index.
     pub members: Members,
-    /// Everything through it is committed.
+    /// The commit index.
     pub committed: Index,
-    /// The other replicas.
     pub peers: Vec<Peer>,
 }
 
-/// One replica, as its leader sees it.
+/// The state of a follower as reported by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Which.
     pub replica: ReplicaId,
-    /// The node that holds it.
     pub node: NodeId,
-    /// Whether it has answered lately.
+    /// Whether the follower has responded recently.
     pub active: bool,
-    /// The highest index it is known to have persisted.
+    /// The highest index that the follower is known to have persisted.
     pub matched: Index,
-    /// Whether it needs a snapshot.
     pub needs_snapshot: bool,
-    /// Whether it is as far as the leader, but for what is on its way.
+    /// Whether the follower has all of the leader's entries except those in flight.
     pub caught_up: bool,
 }
 
 impl NodeReport {
-    /// Of this node, now.
+    /// Builds the current report of this node.
     pub fn of(site: &Site) -> Self {
         let standings: Vec<Standing> =
             site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA)).collect();
@@ -98,21 +90,20 @@ impl NodeReport {
         }
     }
 
-    /// How current the cluster state of this node is; `None` unless it leads the metadata group.
+    /// Returns the freshness of the node's cluster state, or `None` unless it leads the metadata group.
     pub fn leader_state(&self) -> Option<StateAge> {
         let led = self.led.iter().find(|led| led.shard == ShardId::METADATA)?;
-        // An older build reports no age. Its word is good enough: a leader that loses its majority steps down within two
-        // election timeouts.
+        // Older builds do not report freshness. Their claim to lead is good enough, because a leader that loses its majority steps down
+        // within two election timeouts.
         Some(self.state.unwrap_or(StateAge { applied: led.committed, age: Duration::ZERO }))
     }
 
-    /// The bytes that travel.
     pub fn encode(&self) -> Bytes {
         let parts = [rmp_serde::to_vec(self), rmp_serde::to_vec(&self.state)];
-        parts.map(|part| part.expect("plain data always encodes")).concat().into()
+        parts.map(|part| part.expect("serializing plain data cannot fail")).concat().into()
     }
 
-    /// Reads what [`Self::encode`] wrote; `None` for anything else.
+    /// Decodes the output of [`Self::encode`]. Returns `None` for invalid input.
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let report = rmp_serde::from_read(&mut bytes).ok()?;
         let state = if bytes.is_empty() { None } else { rmp_serde::from_slice(bytes).ok()? };
@@ -121,7 +112,7 @@ impl NodeReport {
 }
 
 impl Led {
-    /// `None` where the replica here does not lead.
+    /// Returns `None` unless the local replica is the leader.
     fn of(standing: &Standing) -> Option<Self> {
         let leader = standing.replica.filter(|_| standing.role == Role::Leader)?;
         let peer = |follower: &Follower| Peer {
@@ -142,13 +133,12 @@ impl Led {
         })
     }
 
-    /// The replicas that take part, the leader among them.
+    /// Returns the leader and its active followers.
     pub fn live(&self) -> BTreeSet<ReplicaId> {
         let active = self.peers.iter().filter(|peer| peer.active).map(|peer| peer.replica);
         active.chain([self.leader]).collect()
     }
 
-    /// The replicas that are as far as the leader.
     pub fn caught_up(&self) -> BTreeSet<ReplicaId> {
         self.peers.iter().filter(|peer| peer.caught_up).map(|peer| peer.replica).collect()
     }
@@ -159,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_read_as_it_was_written_and_nothing_else_is_one() {
+    fn a_report_round_trips_and_invalid_bytes_are_rejected() {
         let peer = Peer {
             replica: ReplicaId(7),
             node: NodeId(2),
@@ -180,7 +170,7 @@ mod tests {
         let state = Some(StateAge { applied: Index(9), age: Duration::from_millis(1_200) });
         let report = NodeReport { has_room: true, bytes: 12, given_up, led: vec![led.clone()], state };
         assert_eq!(NodeReport::decode(&report.encode()).as_ref(), Some(&report));
-        // Older builds write the first value alone, and read with `from_slice`.
+        // Older builds write only the first value, and decode with `from_slice`.
         let older = NodeReport { state: None, ..report.clone() };
         assert_eq!(NodeReport::decode(&rmp_serde::to_vec(&older).unwrap()).as_ref(), Some(&older));
         assert_eq!(rmp_serde::from_slice::<NodeReport>(&report.encode()).unwrap(), older);
