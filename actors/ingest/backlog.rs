@@ -1,5 +1,5 @@
-//! How far a node is behind with the requests that it let in. Where the next would wait for long before anybody begins with it, it is
-//! refused at once: its client goes elsewhere or comes again, and what is stored is stored in good time.
+//! Load shedding for ingest, based on queueing delay. If admitted requests wait too long for a worker, new requests are rejected
+//! immediately. Their clients can retry or use another node, and the latency of admitted requests stays low.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use millpond::limits;
 use tokio::time::Instant;
 
-/// What is known of the wait. Cheap to clone.
+/// Tracks whether the ingest queue is overloaded. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Backlog {
     since: Instant,
-    /// Until when nothing more is let in, in microseconds since then.
+    /// New requests are rejected until this time, in microseconds after `since`.
     closed_until: Arc<AtomicU64>,
 }
 
-/// A request that waits for somebody to begin with it.
+/// A request's entry in the ingest queue, used to measure its queueing delay.
 #[derive(Clone, Debug)]
 pub struct Turn {
     came: Instant,
@@ -29,12 +29,12 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// Whether whoever comes now would wait too long.
+    /// Returns true if a new request would wait too long and should be rejected.
     pub fn is_long(&self) -> bool {
         self.micros() < self.closed_until.load(Ordering::Relaxed)
     }
 
-    /// A request joins those that wait.
+    /// Records that a request has entered the queue.
     pub fn join(&self) -> Turn {
         Turn { came: Instant::now(), backlog: self.clone() }
     }
@@ -45,7 +45,7 @@ impl Backlog {
 }
 
 impl Turn {
-    /// Somebody begins with the request. Those behind it have waited nearly as long, so for a moment nobody joins them.
+    /// Records that work on the request has started. If it waited too long, so have the requests behind it, and admission pauses briefly.
     pub fn begins(&self) {
         if self.came.elapsed() > limits::BACKLOG_MAX {
             let pause = u64::try_from(limits::BACKLOG_PAUSE.as_micros()).unwrap_or(u64::MAX);
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_joins_while_those_who_came_before_wait_too_long() {
+    async fn admission_pauses_after_a_request_waits_too_long() {
         let backlog = Backlog::default();
         let (first, second) = (backlog.join(), backlog.join());
         advance(limits::BACKLOG_MAX).await;
@@ -74,6 +74,6 @@ mod tests {
         advance(limits::BACKLOG_PAUSE).await;
         assert!(!backlog.is_long());
         third.begins();
-        assert!(!backlog.is_long(), "it had waited for a moment only");
+        assert!(!backlog.is_long(), "a short wait must not pause admission");
     }
 }

@@ -1,10 +1,10 @@
-//! What an ingester decides: which parts go to a shard next, when, and to whom; what goes again; when a request is answered.
+//! The ingester's decision logic: batching parts into Raft entries, sending them to shard leaders, retrying, and responding.
 //!
-//! It is told what happened, the time and who leads. It answers with effects, in the order in which the actor is to carry them
-//! out. It reaches no clock, no board and no other actor.
+//! This module does no I/O. It receives events, the current time and the known leaders, and returns effects that the actor must execute in
+//! order.
 //!
-//! What failed, or may have failed, goes again in its old order, to whoever leads by then. Apply knows each part by its key, so
-//! nothing is stored twice.
+//! Parts that failed, or may have failed, are retried in their original order on the current leader. The shard deduplicates parts by key
+//! when it applies them, so nothing is stored twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,114 +24,105 @@ use super::{Beyond, Landing, Verdict};
 use crate::messages::append::AppendOutcome;
 use crate::site::memory::Charge;
 
-/// What happened to an ingester.
+/// An input to [`Dispatch`].
 #[derive(Debug)]
 pub enum Event {
-    /// A request was decoded, routed and encoded, or is refused.
+    /// A request was decoded, routed and encoded, or was rejected.
     Prepared {
-        /// Its number.
         request: u64,
-        /// Its parts, or why there are none.
         outcome: Result<Prepared, ProtocolError>,
     },
-    /// What became of an entry.
+    /// An in-flight entry completed.
     Landed {
-        /// Its number.
+        /// The in-flight id of the entry.
         flight: u64,
-        /// Its outcome.
         outcome: AppendOutcome,
     },
-    /// Some time has passed.
+    /// The periodic timer fired.
     Tick,
 }
 
-/// What the actor is to do.
+/// An action for the actor to execute.
 #[derive(Debug)]
 pub(super) enum Effect {
-    /// Send an entry to the node that leads its shard, and tell what became of it.
+    /// Send an entry to its shard's leader, and report the outcome as [`Event::Landed`].
     Send {
-        /// What the outcome is told under.
+        /// The in-flight id to report the outcome under.
         flight: u64,
-        /// The shard.
         shard: ShardId,
-        /// The node.
         to: NodeId,
-        /// The entry.
         payload: Bytes,
     },
-    /// Tell the listener that waits for a request.
+    /// Respond to the listener that is waiting for a request.
     Answer {
-        /// Its number.
         request: u64,
-        /// What became of it.
         landing: Landing,
     },
-    /// Count a part that was stored before.
+    /// Count a duplicate part in the metrics.
     Duplicate,
 }
 
-/// Why a node stores nothing before it is in a cluster.
+/// The error message for writes that arrive before the cluster has formed.
 pub const NOT_FORMED: &str =
-    "the cluster has not formed yet, `millpond status` says for whom it waits; send the request again, whole";
+    "the cluster has not formed yet; run `millpond status` to see which nodes are missing, then retry the whole request";
 
-/// What is known of the cluster at the time of an event.
+/// This node's view of the cluster at the time of an event.
 pub(super) trait Surroundings {
-    /// The node that leads a shard, if any is known to.
+    /// Returns the shard's leader, if known.
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
-    /// Whether every node understands an entry that may be stored in part.
+    /// Returns true if every node supports entries that may be stored partially.
     fn all_store_in_part(&self) -> bool;
-    /// Whether the cluster has formed; before, it has no shards that could be led.
+    /// Returns true if the cluster has formed. Until then it has no shards.
     fn is_formed(&self) -> bool;
-    /// Whether a majority of the nodes is connected, this one included: a shard without a leader can then find one.
+    /// Returns true if a majority of nodes, including this one, is connected, so that a leaderless shard can elect a leader.
     fn hears_majority(&self) -> bool;
 }
 
-/// When something happens, and what is known then.
+/// The time and the cluster view while an event is handled.
 #[derive(Clone, Copy)]
 struct Scene<'s> {
     now: Instant,
     around: &'s dyn Surroundings,
 }
 
-/// The requests of one ingester, and the entries that carry their parts.
+/// The pending requests of one ingester, and the entries that carry their parts.
 pub(super) struct Dispatch {
     entry_bytes_max: usize,
-    /// Entries without an outcome, of one shard.
+    /// The maximum number of in-flight entries per shard.
     in_flight_max: usize,
     requests: BTreeMap<u64, Request>,
     lanes: BTreeMap<ShardId, Lane>,
     flights: BTreeMap<u64, Flight>,
-    /// The last request, flight or place in a lane that was numbered.
+    /// The last id assigned. Requests, in-flight entries and queued parts share this counter.
     numbered: u64,
     effects: Vec<Effect>,
 }
 
-/// A request whose outcome is open.
+/// A request that has not been answered yet.
 struct Request {
     since: Instant,
-    /// Parts without an outcome.
+    /// The number of parts with no outcome yet.
     waiting: usize,
     accepted: usize,
     raw_bytes: usize,
     refusals: Refusals,
     items: Items,
-    /// Records of streams that are beyond the tenant's bound.
     beyond: Beyond,
-    /// The streams of the parts that were refused whole, and the first such part of each key and shard.
+    /// The streams of parts that were rejected entirely. `refused_parts` holds the first such part for each key and shard.
     refused_streams: BTreeSet<Labels>,
     refused_parts: BTreeMap<(Key, ShardId), u32>,
     is_keyed_by_body: bool,
-    /// Whether a shard knew a part that this request had not sent yet.
+    /// Whether a shard already had a part that this request sent for the first time.
     was_known: bool,
-    /// Whether good records are stored although others are refused.
+    /// Whether valid records are stored even when other records are rejected.
     in_part: bool,
     shards: BTreeSet<ShardId>,
     failure: Option<Verdict>,
-    /// What its parts take, held until the outcome is known.
+    /// Memory reserved for the parts until the outcome is known.
     charge: Option<Charge>,
 }
 
-/// An entry whose outcome is open.
+/// An entry that was sent and has no outcome yet.
 struct Flight {
     shard: ShardId,
     to: NodeId,
@@ -139,7 +130,7 @@ struct Flight {
 }
 
 impl Dispatch {
-    /// One with nothing to do. Entries have at most so many bytes, and a shard so many of them without an outcome.
+    /// Creates an idle dispatcher. `in_flight_max` limits the in-flight entries per shard.
     pub(super) fn new(entry_bytes_max: usize, in_flight_max: usize) -> Self {
         Self {
             entry_bytes_max,
@@ -152,7 +143,7 @@ impl Dispatch {
         }
     }
 
-    /// A request came in and is being prepared. Returns its number.
+    /// Registers a request that is being prepared and returns its id.
     pub(super) fn open(&mut self, now: Instant, in_part: bool) -> u64 {
         let request = self.number();
         let open = Request {
@@ -176,17 +167,17 @@ impl Dispatch {
         request
     }
 
-    /// Whether no request is open.
+    /// Returns true if no request is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// The shard that an entry is for, and the node that has it; `None` where its outcome is known.
+    /// Returns the shard and node that an entry was sent to, or `None` if it is no longer in flight.
     pub(super) fn whereabouts(&self, flight: u64) -> Option<(ShardId, NodeId)> {
-        self.flights.get(&flight).map(|flight| (flight.shard, flight.to))
+        self.flights.get(&flight).map(|entry| (entry.shard, entry.to))
     }
 
-    /// Takes in what happened, and says what to do.
+    /// Handles an event and returns the effects to execute.
     pub(super) fn handle(&mut self, now: Instant, around: &dyn Surroundings, event: Event) -> Vec<Effect> {
         let scene = Scene { now, around };
         match event {
@@ -223,7 +214,8 @@ impl Dispatch {
         let shards = open.shards.clone();
         for (shard, part) in prepared.parts {
             let place = self.number();
-            // Only a command that may be stored in part carries the tenant's own limit. Limits exist only at a level that has it.
+            // Only a command that allows partial storage carries the tenant's own limit. Tenant limits exist only at cluster versions that
+            // support that command.
             let in_part = part.streams_max.is_some();
             self.lanes.entry(shard).or_default().put(Carried { place, request, part, in_part, is_resent: false });
         }
@@ -235,7 +227,7 @@ impl Dispatch {
         }
     }
 
-    /// Sends what waits for a shard while it may have more entries on their way and a leader is known.
+    /// Sends a shard's queued parts as long as its leader is known and it is below the in-flight limit.
     fn pump(&mut self, scene: Scene<'_>, shard: ShardId) {
         loop {
             let Some(lane) = self.lanes.get_mut(&shard) else { return };
@@ -256,7 +248,7 @@ impl Dispatch {
 
     fn landed(&mut self, scene: Scene<'_>, flight: u64, outcome: AppendOutcome) {
         let Some(Flight { shard, to, carried }) = self.flights.remove(&flight) else { return };
-        let lane = self.lanes.get_mut(&shard).expect("a lane outlives its flights");
+        let lane = self.lanes.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         lane.in_flight -= 1;
         let verdicts = match outcome {
             AppendOutcome::Applied(verdicts) if verdicts.len() == carried.len() => verdicts,
@@ -285,7 +277,7 @@ impl Dispatch {
         self.pump(scene, shard);
     }
 
-    /// A part has its outcome, or is returned to be sent again.
+    /// Handles the outcome of one part. Returns the part if it must be sent again.
     fn judged(&mut self, scene: Scene<'_>, shard: ShardId, carried: Carried, outcome: Outcome) -> Option<Carried> {
         let request = carried.request;
         let failure = match outcome {
@@ -309,7 +301,7 @@ impl Dispatch {
                 if open.refused_parts.get(&(*key, shard)).is_none_or(|refused| refused > part) {
                     return Some(carried);
                 }
-                // The part before it will never be stored.
+                // The preceding part was rejected and will never be stored.
                 if open.in_part {
                     let part = SubBatch { key: RequestKey::of_detached_part(*key, *part), part: 0, ..carried.part };
                     return Some(Carried { part, ..carried });
@@ -323,7 +315,7 @@ impl Dispatch {
                     return Some(Carried { in_part: true, ..carried });
                 }
                 open.refused_parts.entry((carried.part.key, shard)).or_insert(carried.part.part);
-                // Unless each stream was judged by itself, some of them may be within the bound.
+                // Unless the shard checked each stream individually, some of them may be within the limit.
                 match batch.filter(|_| open.in_part && (carried.in_part || !has_others)) {
                     Some(batch) => {
                         open.refuse_whole(&batch);
@@ -342,7 +334,7 @@ impl Dispatch {
             }
             Outcome::Conflict => Some(Verdict::Conflict),
             Outcome::Malformed => {
-                let why = "an entry was damaged on its way; send the request again, whole";
+                let why = "an entry was corrupted in transit; retry the whole request";
                 Some(Verdict::Unavailable(why))
             }
         };
@@ -350,7 +342,7 @@ impl Dispatch {
         None
     }
 
-    /// Where a part is one item with a key of its own, that item alone is not stored. Whether it is one.
+    /// If the part is a single item with its own key, records that only this item was not stored and returns true.
     fn befalls_item(&mut self, carried: &Carried, fate: Fate) -> bool {
         let Some(open) = self.requests.get_mut(&carried.request) else { return false };
         let Some(item) = open.items.keyed.get(&carried.part.body) else { return false };
@@ -362,8 +354,8 @@ impl Dispatch {
         true
     }
 
-    /// The node that was asked does not lead. Where another is known to by now it is asked at once, and where that one does
-    /// not lead either a little later.
+    /// Handles a not-leader response. If another leader is already known, retries there immediately. After a second failure in a row,
+    /// retries after a delay.
     fn turned_away(&mut self, scene: Scene<'_>, shard: ShardId, asked: NodeId, carried: Vec<Carried>) {
         let elsewhere = scene.around.leader(shard).is_some_and(|leader| leader != asked);
         let first = self.lanes.get(&shard).is_some_and(|lane| lane.trouble.is_none());
@@ -374,9 +366,9 @@ impl Dispatch {
         }
     }
 
-    /// Puts what came back into its old place, to be sent again a little later.
+    /// Requeues parts at their original positions, to be retried after a delay.
     fn put_back(&mut self, scene: Scene<'_>, shard: ShardId, carried: Vec<Carried>, hitch: Hitch) {
-        let lane = self.lanes.get_mut(&shard).expect("a lane outlives its flights");
+        let lane = self.lanes.get_mut(&shard).expect("a shard queue outlives its in-flight entries");
         for carried in carried {
             if self.requests.contains_key(&carried.request) {
                 lane.put(carried);
@@ -385,7 +377,7 @@ impl Dispatch {
         lane.hold(scene.now, hitch);
     }
 
-    /// One part of a request has its outcome; the request is answered with its last.
+    /// Records that one part has completed, and responds to the request if it was the last.
     fn settle(&mut self, request: u64, failure: Option<Verdict>) {
         let Some(open) = self.requests.get_mut(&request) else { return };
         open.waiting -= 1;
@@ -415,10 +407,10 @@ impl Dispatch {
         self.effects.push(Effect::Answer { request, landing });
     }
 
-    /// Answers requests that have waited for too long, and looks again for leaders.
+    /// Fails expired requests and retries shards whose leader may have changed.
     fn tick(&mut self, scene: Scene<'_>) {
         for (request, verdict) in self.late(scene) {
-            self.requests.get_mut(&request).expect("listed there").failure = Some(verdict);
+            self.requests.get_mut(&request).expect("an expired request is pending").failure = Some(verdict);
             self.answer(request);
             self.lanes.values_mut().for_each(|lane| lane.forget(request));
         }
@@ -428,11 +420,11 @@ impl Dispatch {
         }
     }
 
-    /// The requests that are not waited for any longer, and what their clients hear.
+    /// Returns the expired requests, each with the status to respond with.
     fn late(&self, Scene { now, around }: Scene<'_>) -> Vec<(u64, Verdict)> {
         let stuck: BTreeMap<ShardId, Hitch> =
             self.lanes.iter().filter_map(|(shard, lane)| Some((*shard, lane.stuck(now)?))).collect();
-        // Many clients drop what is refused, so a request is held while a new leader may be found.
+        // Many clients drop rejected data, so keep the request as long as a new leader can be elected.
         let may_pass = |hitch: &Hitch| *hitch == Hitch::NoLeader && around.is_formed() && around.hears_majority();
         let late = |(request, open): (&u64, &Request)| {
             let age = now - open.since;
@@ -448,11 +440,11 @@ impl Dispatch {
         self.requests.iter().filter_map(late).collect()
     }
 
-    /// An entry that is with a node which no longer leads is given to the one that does, without waiting for the first
-    /// to answer: it may be dead, and apply knows the parts if it was not.
+    /// Resends entries that are in flight to a deposed leader, without waiting for its response. It may be dead, and if it did store the
+    /// parts, the shard deduplicates them.
     fn leave_deposed_leaders(&mut self, scene: Scene<'_>) {
-        let deposed = |flight: &Flight| scene.around.leader(flight.shard).is_some_and(|leader| leader != flight.to);
-        let left = self.flights.iter().filter(|(_, flight)| deposed(flight));
+        let deposed = |entry: &Flight| scene.around.leader(entry.shard).is_some_and(|leader| leader != entry.to);
+        let left = self.flights.iter().filter(|(_, entry)| deposed(entry));
         for (flight, outcome) in left.map(|(flight, left)| (*flight, left.outcome())).collect::<Vec<_>>() {
             self.landed(scene, flight, outcome);
         }
@@ -460,12 +452,12 @@ impl Dispatch {
 }
 
 impl Request {
-    /// A request that asked for all or nothing fails if a stream is missing, although its other records may be stored.
+    /// Fails an all-or-nothing request if any stream was rejected, although its other records may have been stored.
     fn failure_if_incomplete(&self) -> Option<Verdict> {
         (!self.in_part && !self.beyond.is_empty()).then_some(Verdict::TooManyStreams)
     }
 
-    /// Notes that all streams of a part are beyond the tenant's bound. The other parts stand.
+    /// Records that all streams of a part exceed the tenant's stream limit. Other parts are unaffected.
     fn refuse_whole(&mut self, batch: &L0) {
         let labels = batch.streams().iter().map(|stream| &stream.labels);
         let new: Vec<&Labels> = labels.filter(|labels| self.refused_streams.insert((*labels).clone())).collect();
@@ -475,7 +467,7 @@ impl Request {
 }
 
 impl Flight {
-    /// What is known of an entry whose leader was deposed.
+    /// Returns the outcome to assume for an entry whose leader was deposed.
     fn outcome(&self) -> AppendOutcome {
         if millpond::mutant!(DeposedLeaderTrusted) {
             let known = Outcome::Known { first: Offset(0) };

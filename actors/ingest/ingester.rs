@@ -1,8 +1,8 @@
-//! `ingester-K`: takes requests in, and brings their records to the leaders of their shards.
+//! The `ingester-K` actor, which sends the records of ingest requests to their shard leaders.
 //!
-//! Parent: `ingest`. It receives submissions from listeners and outcomes of entries; it sends entries to the replica that leads,
-//! on this node or across a link. Decoding and encoding run on worker threads. What is sent, when and to whom is decided in
-//! `dispatch.rs`. A restart loses the requests that were not answered; their clients hear 503 and send again.
+//! Its supervisor is `ingest`. It receives submissions from listeners and append outcomes from leaders, local or remote. Decoding and
+//! encoding run on worker threads. Batching and retries are decided in `dispatch.rs`. A restart drops pending requests, and their clients
+//! get a 503 and retry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,46 +26,36 @@ use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::metrics::Metrics;
 use crate::supervision::{Actor, ActorError, Own};
 
-/// What an ingester does.
 pub enum IngesterMessage {
-    /// Take a request in.
+    /// Submits a request.
     Submit {
-        /// The request as it was sent.
         submission: Submission,
-        /// The listener that waits.
         reply: RpcReplyPort<Landing>,
     },
-    /// Decide what follows.
+    /// Passes an event to the dispatcher.
     Happened(Event),
 }
 
-/// Runs one ingester.
+/// The ingester actor.
 #[derive(Debug)]
 pub struct Ingester;
 
-/// What an ingester starts with.
 pub struct IngesterArguments {
-    /// How long records are kept: what is older is refused.
+    /// The retention policy. Records that are already past retention are rejected.
     pub retention: Arc<Policy>,
-    /// How streams find their shards.
+    /// How streams are routed to shards.
     pub strategy: millpond::routing::Strategy,
-    /// Who leads what.
     pub board: Board,
-    /// The other nodes.
     pub links: Links,
-    /// Clock, randomness, threads.
     pub env: Env,
-    /// Counters.
     pub metrics: Arc<Metrics>,
 }
 
-/// The state of an ingester.
 pub struct IngesterState {
     myself: Own<IngesterMessage>,
     arguments: IngesterArguments,
-    /// What it decides.
     dispatch: Dispatch,
-    /// The listeners that wait, by request.
+    /// Reply ports by request id.
     replies: BTreeMap<u64, RpcReplyPort<Landing>>,
     ticking: bool,
 }
@@ -133,7 +123,7 @@ impl IngesterState {
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let rules = Rules { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
         let (now, draw) = (env.clock.now(), env.random.draw());
-        // A wrong clock of this node must refuse no record, nor date one.
+        // Use the time agreed with the peers, so that a wrong local clock neither rejects nor timestamps records.
         let mut time = self.arguments.board.shared_time(now);
         if millpond::mutant!(OwnClockTrusted) {
             time = SharedTime { earliest: now, latest: now };
@@ -146,7 +136,7 @@ impl IngesterState {
         let board = self.arguments.board.clone();
         let prepare = move || {
             let prepared = prepare(submission, &acceptance, &rules, draw)?;
-            // What nobody stores costs a tenant nothing.
+            // A request that stores nothing does not count against the tenant's rate limit.
             let bytes = if prepared.parts.is_empty() { 0 } else { prepared.raw_bytes as u64 };
             match tenant.map_or(Ok(()), |tenant| board.sends(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
@@ -160,25 +150,25 @@ impl IngesterState {
         }
         let work = move || {
             let outcome = prepare();
-            // An ingester that is gone has dropped its clients.
+            // If the ingester has stopped, its pending requests have already failed.
             let _ = address.cast(IngesterMessage::Happened(Event::Prepared { request, outcome }));
         };
         env.blocking.run(Lane::Work, Box::new(work));
     }
 
-    /// Has the core decide, and carries out what it says.
+    /// Passes an event to the dispatcher and executes the resulting effects.
     fn advance(&mut self, event: Event) {
         for effect in self.dispatch.handle(Instant::now(), &self.arguments.board, event) {
             match effect {
                 Effect::Send { flight, shard, to, payload } => self.send(flight, shard, to, payload),
                 Effect::Answer { request, landing } => {
                     if let Some(reply) = self.replies.remove(&request) {
-                        // Who no longer waits has closed the connection.
+                        // The client may have disconnected.
                         let _ = reply.send(landing);
                     }
                 }
                 Effect::Duplicate => {
-                    tracing::debug!(name: "duplicate_part", "a part came again");
+                    tracing::debug!(name: "duplicate_part", "received a duplicate part");
                     self.arguments.metrics.duplicate();
                 }
             }
@@ -188,7 +178,7 @@ impl IngesterState {
     fn send(&self, flight: u64, shard: ShardId, leader: NodeId, payload: Bytes) {
         let address = self.myself.clone();
         if leader == self.arguments.board.node {
-            // Dropped unsent, the reply answers for itself. An ingester that is gone has dropped its clients, who will ask again.
+            // The reply reports an outcome even if it is dropped unsent. If the ingester has stopped, its clients retry.
             let reply = AppendReply::new(move |outcome| {
                 drop(address.cast(IngesterMessage::Happened(Event::Landed { flight, outcome })))
             });

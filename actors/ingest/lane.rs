@@ -1,5 +1,5 @@
-//! What waits for one shard: which parts share the next entry, and when it may go. It does not know who leads, nor who waits for a
-//! part.
+//! The per-shard send queue. Decides which parts are batched into the next Raft entry and when it may be sent. It is independent of leaders
+//! and clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,62 +11,60 @@ use tokio::time::Instant;
 
 use crate::board::LEADER_POLL;
 
-/// One part of a request on its way to a shard.
+/// One part of a request, queued or in flight to a shard.
 #[derive(Clone, Debug)]
 pub(super) struct Carried {
-    /// Its place in the order in which parts came.
+    /// The position in arrival order.
     pub(super) place: u64,
-    /// The request.
     pub(super) request: u64,
-    /// The part.
     pub(super) part: SubBatch,
-    /// Whether it may be stored without the streams that are beyond the tenant's bound.
+    /// Whether the part may be stored without the streams that exceed the tenant's stream limit.
     pub(super) in_part: bool,
-    /// Whether an earlier attempt of this request may have stored it.
+    /// Whether an earlier attempt by this request may have stored the part.
     pub(super) is_resent: bool,
 }
 
 impl Carried {
-    /// What it adds to an entry.
+    /// Returns the encoded size of the part within an entry.
     fn bytes(&self) -> usize {
         self.part.batch.len() + Command::SUB_BATCH_OVERHEAD
     }
 }
 
-/// What waits for one shard, by place in the order it came.
+/// The parts waiting to be sent to one shard, in arrival order.
 #[derive(Default)]
 pub(super) struct Lane {
     waiting: BTreeMap<u64, Carried>,
-    /// What the parts that wait add to an entry.
+    /// The total encoded size of the waiting parts.
     waiting_bytes: usize,
-    /// Entries that are on their way.
+    /// The number of entries in flight.
     pub(super) in_flight: usize,
-    /// Set when an entry came back.
+    /// Set after an entry failed or no leader was known.
     pub(super) trouble: Option<Trouble>,
 }
 
-/// Why the next entry of a lane waits.
+/// The backoff state of a queue.
 #[derive(Clone, Copy)]
 pub(super) struct Trouble {
-    /// It waits until then.
+    /// The earliest time for the next attempt.
     not_before: Instant,
-    /// Nothing landed since then.
+    /// When the current run of failures began.
     since: Instant,
-    /// What the last entry that came back ran into.
+    /// The reason for the latest failure.
     hitch: Hitch,
 }
 
-/// What an entry ran into that came back.
+/// The reason why an entry must be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hitch {
-    /// Nobody leads, as far as is known, or whoever did was not heard from.
+    /// No leader is known, or the leader did not respond.
     NoLeader,
-    /// The leader has no room for it.
+    /// The leader is applying backpressure.
     Busy,
 }
 
 impl Hitch {
-    /// How long the next entry waits.
+    /// Returns the delay before the retry.
     fn wait(self) -> Duration {
         match self {
             Self::NoLeader => LEADER_POLL,
@@ -74,57 +72,58 @@ impl Hitch {
         }
     }
 
-    /// The same for a client.
+    /// Returns the error message for the client.
     pub(super) fn why(self) -> &'static str {
         match self {
-            Self::NoLeader => "a shard has no leader that a majority follows; send the request again, whole",
-            Self::Busy => "the leader of a shard has no room now; slow down, and send the request again, whole",
+            Self::NoLeader => "a shard has no leader with a quorum; retry the whole request",
+            Self::Busy => "a shard's leader is overloaded; slow down and retry the whole request",
         }
     }
 }
 
 impl Lane {
-    /// Puts a part into its place, to go with the next entry.
+    /// Queues a part at its position in arrival order.
     pub(super) fn put(&mut self, carried: Carried) {
         self.waiting_bytes += carried.bytes();
         self.waiting.insert(carried.place, carried);
     }
 
-    /// Nobody waits for a request any more.
+    /// Removes the parts of a request that has already been answered.
     pub(super) fn forget(&mut self, request: u64) {
         self.waiting.retain(|_, carried| carried.request != request);
         self.waiting_bytes = self.waiting.values().map(Carried::bytes).sum();
     }
 
-    /// Whether the next entry may go now. While one is on its way little waits for more, so that many small requests share the next.
+    /// Returns true if the next entry may be sent. While an entry is in flight, a small batch waits for more parts, so that many small
+    /// requests share one entry.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
         let blocked = self.trouble.is_some_and(|trouble| now < trouble.not_before);
         let lingers = self.in_flight > 0 && self.waiting_bytes < limits::ENTRY_BYTES_LEAST;
         !self.waiting.is_empty() && !blocked && !lingers
     }
 
-    /// Waits a little before the next entry, and remembers since when nothing landed.
+    /// Delays the next entry, keeping the time of the first failure.
     pub(super) fn hold(&mut self, now: Instant, hitch: Hitch) {
         let since = self.trouble.map_or(now, |trouble| trouble.since);
         self.trouble = Some(Trouble { not_before: now + hitch.wait(), since, hitch });
     }
 
-    /// Waits no longer; since when nothing landed is still remembered.
+    /// Cancels the delay, keeping the time of the first failure.
     pub(super) fn go_on(&mut self) {
         self.trouble = self.trouble.map(|trouble| Trouble { not_before: trouble.since, ..trouble });
     }
 
-    /// Why nothing landed for as long as a client is made to wait for a new leader, where that is so.
+    /// Returns the retry reason if the queue has been failing for at least half of `UNAVAILABLE_AFTER`.
     pub(super) fn stuck(&self, now: Instant) -> Option<Hitch> {
         let trouble = self.trouble.filter(|trouble| now - trouble.since >= limits::UNAVAILABLE_AFTER / 2);
         trouble.map(|trouble| trouble.hitch)
     }
 
-    /// The oldest parts that fit into one entry of so many bytes, at least one, and the entry. What may be stored in part goes in an
-    /// entry of its own.
+    /// Removes the oldest parts that fit in `bytes_max` (at least one) and returns them with the encoded entry. Parts that may be stored
+    /// partially never share an entry with parts that may not.
     ///
     /// # Panics
-    /// Where nothing waits.
+    /// If the queue is empty.
     pub(super) fn take_entry(&mut self, bytes_max: usize) -> (Vec<Carried>, Bytes) {
         let (mut carried, mut bytes) = (Vec::<Carried>::new(), Command::BATCH_OVERHEAD);
         while let Some(next) = self.waiting.first_entry() {
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lane_goes_on_at_once_where_another_leader_is_known_and_still_counts_from_its_first_trouble() {
+    fn cancelling_the_backoff_keeps_the_time_of_the_first_failure() {
         let mut lane = Lane::default();
         lane.go_on();
         assert!(lane.trouble.is_none());
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn little_waits_for_more_while_an_entry_is_on_its_way() {
+    fn a_small_batch_waits_while_an_entry_is_in_flight() {
         let (mut lane, now) = (Lane::default(), Instant::now());
         assert!(!lane.is_ready(now));
         lane.put(part(1, 100, false));
@@ -194,12 +193,12 @@ mod tests {
     }
 
     #[test]
-    fn parts_go_in_order_and_those_that_may_be_stored_in_part_by_themselves() {
+    fn parts_are_batched_in_order_and_partial_parts_are_batched_separately() {
         let mut lane = Lane::default();
         [(3, true), (1, false), (2, false), (4, false)].into_iter().for_each(|(at, some)| lane.put(part(at, 9, some)));
         let mut next = || {
             let (carried, payload) = lane.take_entry(1 << 20);
-            let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("a batch") };
+            let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("expected a batch command") };
             assert_eq!(subs.len(), carried.len());
             (carried.iter().map(|carried| carried.place).collect::<Vec<_>>(), in_part)
         };

@@ -1,7 +1,7 @@
-//! Intake: what a listener hands over, what it hears back, and the gate that admits only what fits into memory.
+//! The write path between listeners and shards: request and result types, and memory-based admission control.
 //!
-//! `ingest` supervises the ingesters; a request goes to one of them, in turn. Whatever a request takes until a majority has it is
-//! charged to the node's account of requests, since mailboxes have no bound of their own.
+//! The `ingest` supervisor runs the ingesters. Mailboxes are unbounded, so a request's memory is reserved from the node's request pool
+//! until a majority has stored the request.
 
 mod backlog;
 mod dispatch;
@@ -28,112 +28,107 @@ use crate::ingest::ingester::IngesterMessage;
 use crate::site::memory::{Account, Charge};
 use crate::supervision::Address;
 
-/// One request as it was sent.
+/// An ingest request, before decoding.
 #[derive(Debug)]
 pub struct Submission {
-    /// What the body is.
     pub content: Content,
-    /// The body, not inflated.
+    /// The body as received, possibly compressed.
     pub body: Bytes,
-    /// What the request takes until its outcome is known.
+    /// Memory reserved for the request until its outcome is known.
     pub charge: Charge,
-    /// Its place among those that wait.
+    /// Measures how long the request waits for a worker.
     pub turn: Turn,
 }
 
 impl Submission {
-    /// Whether good records are stored although others are refused.
+    /// Returns true if valid records are stored even when other records are rejected.
     pub fn may_be_stored_in_part(&self) -> bool {
         matches!(self.content, Content::Sent { partial: true, .. })
     }
 
-    /// Whether it is prepared in less time than it takes to hand it to another thread.
+    /// Returns true if preparing the request inline is faster than handing it to a worker thread.
     pub fn is_small(&self) -> bool {
-        // Snappy is fast, and cannot inflate as far as the other encodings.
+        // Snappy is fast and has a lower maximum compression ratio than the other encodings.
         let is_cheap = matches!(self.content, Content::Sent { encoding: Encoding::Identity | Encoding::Snappy, .. });
         is_cheap && self.body.len() <= limits::SMALL_REQUEST_BYTES
     }
 }
 
-/// What a body is.
+/// The source and format of a request body.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Records of a client, which are judged.
+    /// Records from a client, which must be validated.
     Sent {
-        /// Who sends.
         tenant: Arc<str>,
-        /// Their form.
         kind: BodyKind,
-        /// How the body is compressed.
         encoding: Encoding,
-        /// How a retry of it is recognized.
         retries: Retries,
-        /// Whether good lines are stored although others are refused.
+        /// Whether valid lines are stored even when other lines are rejected.
         partial: bool,
-        /// What is said of all records beside the body.
+        /// Settings that apply to all records, given outside the body.
         preset: Preset,
     },
-    /// Records of a backup, which were judged when they were stored first: `millpond::backup::replay`.
+    /// Records from a backup (see `millpond::backup::replay`). They were validated when they were first stored.
     Restored {
-        /// The request's key.
+        /// The idempotency key.
         key: Key,
     },
 }
 
-/// How a retry of a request is recognized. By default an equal body is a retry if each of its records has a time.
+/// How retries of a request are detected. By default, an identical body counts as a retry if all of its records have timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retries {
-    /// The client's own key, if it gave one.
+    /// The client's idempotency key, if any.
     pub key: Option<String>,
-    /// Whether an equal body without a key is a new request all the same.
+    /// Whether an identical body without a key counts as a new request.
     pub equal_is_new: bool,
-    /// Tells equal pieces of one upload apart; 0 for a whole request.
+    /// Distinguishes identical chunks of one upload. 0 if the request is not chunked.
     pub position: u64,
-    /// Random bits for the key of a request that has no other, from a caller that submits it again by itself.
+    /// Random bits for the key of a request that has no other key. Set by callers that resubmit the request themselves.
     pub draw: Option<u64>,
 }
 
 impl Retries {
-    /// By this key.
+    /// Detects retries by the given idempotency key.
     pub fn by_key(key: String) -> Self {
         Self { key: Some(key), ..Self::default() }
     }
 }
 
-/// What became of a request.
+/// The result of an ingest request.
 #[derive(Debug)]
 pub struct Landing {
-    /// The worst of its parts' outcomes.
+    /// The combined outcome of the request's parts. It is a failure if any part failed.
     pub verdict: Verdict,
-    /// Records that were stored, or were stored before under the same key.
+    /// The number of records stored, including those already stored under the same key.
     pub accepted: usize,
-    /// Bytes of their lines and of the metadata they were sent with.
+    /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
-    /// Lines that were refused, each by itself.
+    /// Lines that were rejected individually.
     pub refusals: Refusals,
-    /// Records that were refused for their streams.
+    /// Records rejected because of the tenant's stream limit.
     pub beyond: Beyond,
-    /// The shards that it touched, ascending.
+    /// The shards that the request was routed to, in ascending order.
     pub shards: Vec<ShardId>,
-    /// What became of each record, where its protocol answers item by item.
+    /// The outcome of each record, for protocols that respond per item.
     pub items: Vec<Item>,
-    /// Whether it had no key, and was taken for a retry because an equal body was stored.
+    /// Whether the request had no key and was treated as a retry because an identical body was already stored.
     pub is_equal_body: bool,
 }
 
 impl Landing {
-    /// That of a request without records.
+    /// Creates a result with no records.
     pub fn of(verdict: Verdict) -> Self {
         let (refusals, beyond, shards, items) = Default::default();
         Self { verdict, accepted: 0, raw_bytes: 0, refusals, beyond, shards, items, is_equal_body: false }
     }
 
-    /// Whether every record is stored, apart from those that retention would remove at once.
+    /// Returns true if every record was stored, except those already past retention.
     pub fn is_complete(&self) -> bool {
         self.beyond.is_empty() && self.refusals.counts.keys().all(|reason| *reason == RefusalReason::TimestampTooOld)
     }
 
-    /// Adds what was stored of the next piece of the same request.
+    /// Adds the result of the next chunk of the same request.
     pub fn add(&mut self, piece: Self) {
         self.refusals.append(piece.refusals, self.accepted + self.refusals.total() + self.beyond.records);
         self.accepted += piece.accepted;
@@ -142,7 +137,7 @@ impl Landing {
         self.beyond.streams += piece.beyond.streams;
     }
 
-    /// Which records were refused while the others were stored, in words; `None` where none was.
+    /// Describes the rejected records of a partially stored request. Returns `None` if no record was rejected.
     pub fn refused(&self) -> Option<String> {
         let refusals = if self.refusals.is_empty() { String::new() } else { self.refusals.to_string() };
         let words = || format!("{} records stored, {refusals}{}", self.accepted, self.beyond).trim_end().to_owned();
@@ -150,26 +145,24 @@ impl Landing {
     }
 }
 
-/// Records that were refused because their streams are beyond the tenant's bound, while others of the request were stored.
+/// The records of a partially stored request that were rejected because of the tenant's stream limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beyond {
-    /// How many.
     pub records: usize,
-    /// Of how many streams.
     pub streams: usize,
-    /// The first of those, as LogQL writes them.
+    /// The first few rejected streams, in LogQL syntax.
     pub named: Vec<String>,
-    /// The request was stored before, and some of its records were refused then; which is not remembered.
+    /// Whether an earlier attempt stored this request and rejected some records. Shards do not remember which.
     pub before: bool,
 }
 
 impl Beyond {
-    /// Whether nothing was refused.
+    /// Returns true if nothing was rejected.
     pub fn is_empty(&self) -> bool {
         self.records == 0 && !self.before
     }
 
-    /// Adds so many records of so many streams, of which these are known by name.
+    /// Adds rejected records and streams. `named` yields the labels of those streams that are known.
     fn add<'l>(&mut self, records: usize, streams: usize, named: impl Iterator<Item = &'l Labels>) {
         self.records += records;
         self.streams += streams;
@@ -179,10 +172,10 @@ impl Beyond {
 }
 
 impl fmt::Display for Beyond {
-    /// What is wrong, and a line for each stream that is named.
+    /// Writes the reason, then one line per listed stream.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.before {
-            writeln!(f, "this request was stored before, without the records of streams beyond the tenant's limit")?;
+            writeln!(f, "this request was already stored, except for the records of streams over the tenant's stream limit")?;
         }
         if self.records == 0 {
             return Ok(());
@@ -194,24 +187,25 @@ impl fmt::Display for Beyond {
     }
 }
 
-/// The outcome of a request, the worst last.
+/// The outcome of an ingest request, ordered from best to worst.
 #[derive(Debug)]
 pub enum Verdict {
-    /// Everything that was accepted is on the disks of a majority.
+    /// All accepted records are durable on a majority of replicas.
     Stored,
-    /// The body cannot be read, or nothing in it was valid; nothing was stored.
+    /// The body could not be decoded or had no valid records. Nothing was stored.
     Malformed(ProtocolError),
-    /// The key was used before with another body; nothing was stored.
+    /// The idempotency key was already used with a different body. Nothing was stored.
     Conflict,
     /// The tenant has too many streams in a shard.
     TooManyStreams,
-    /// No quorum, too much in flight or no room on the disk: maybe stored in part, send it again, whole.
+    /// There is no quorum, too much data is in flight, or the disk is full. The request may be partially stored, and the client must retry
+    /// all of it.
     Unavailable(&'static str),
-    /// No outcome within the deadline: maybe stored, send it again, whole.
+    /// The deadline passed. The request may have been stored, and the client must retry all of it.
     TimedOut,
 }
 
-/// Admission, and the way to an ingester. Cheap to clone.
+/// Admits ingest requests and routes them to an ingester. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Gate {
     memory: Account,
@@ -221,57 +215,59 @@ pub struct Gate {
     board: Board,
 }
 
-/// Why records of new streams are refused.
-pub const TOO_MANY_STREAMS: &str = "the tenant would have more than its limit of streams in a shard; use fewer label values, or see `millpond tenant list`";
+/// The error message for records that would exceed the stream limit.
+pub const TOO_MANY_STREAMS: &str = "the tenant would exceed its limit of streams per shard; use fewer label values, or see `millpond tenant list`";
 
-/// Why a request is refused that there is no memory for.
-pub const NO_ROOM: &str = "too many bytes are waiting for a majority; slow down";
+/// The error message for a request that does not fit in the request memory pool.
+pub const NO_ROOM: &str = "too many bytes are waiting to be replicated; slow down";
 
 impl Gate {
-    /// A gate to so many ingesters. What requests take is charged to an account.
+    /// Routes to `ingesters` and reserves request memory from `memory`.
     pub fn new(memory: Account, ingesters: Vec<Address<IngesterMessage>>, board: Board) -> Self {
-        assert!(!ingesters.is_empty(), "somebody must take requests in");
+        assert!(!ingesters.is_empty(), "at least one ingester is required");
         Self { memory, ingesters: ingesters.into(), next: Arc::default(), backlog: Backlog::default(), board }
     }
 
-    /// Where the ingesters are reached, for their supervisor.
+    /// Returns the addresses of the ingesters, for their supervisor.
     pub fn ingesters(&self) -> &[Address<IngesterMessage>] {
         &self.ingesters
     }
 
-    /// Lets a request in that says how many bytes it has, or says why not. Only the request itself is charged: its body is as it
-    /// comes, since who announces it may never send it.
+    /// Admits a request that declares a body of `announced` bytes, or returns the reason for rejecting it.
+    ///
+    /// Only the fixed overhead is reserved here. Memory for the body is reserved as it arrives, because the client may never send it.
     pub fn admit(&self, announced: usize) -> Result<Charge, &'static str> {
         self.takes_records()?;
         if self.backlog.is_long() {
-            return Err("more is sent than this node can take; slow down, or send to another node");
+            return Err("this node is overloaded with writes; slow down, or send to another node");
         }
         let fits = self.memory.left() >= (limits::REQUEST_OVERHEAD_BYTES + announced) as u64;
         let charge = fits.then(|| self.memory.charge(limits::REQUEST_OVERHEAD_BYTES as u64)).flatten();
         charge.ok_or(NO_ROOM)
     }
 
-    /// Whether the disk has room for records; otherwise why not.
+    /// Checks that there is enough disk space to accept records.
     pub fn takes_records(&self) -> Result<(), &'static str> {
         self.board.takes_ingest()
     }
 
-    /// A charge of nothing, for a stream whose bytes are charged as they come.
+    /// Returns an empty reservation, for a streamed body whose memory is reserved as it arrives.
     pub fn empty_charge(&self) -> Charge {
         self.memory.nothing()
     }
 
-    /// Whether this node stores records; otherwise why not.
+    /// Checks that this node is ready to store records.
     pub fn ready(&self) -> Result<(), String> {
         self.board.ready()
     }
 
-    /// How long a tenant has to wait that has sent too much.
+    /// Returns how long the tenant must wait, if it has exceeded its rate limit.
     pub fn waits(&self, tenant: &str) -> Option<Duration> {
         self.board.may_send(tenant).err()
     }
 
-    /// Hands a request to an ingester and waits for its outcome. Small ones go to the same, so that they share entries.
+    /// Submits a request to an ingester and waits for the result. Small requests all go to the first ingester so that they can share Raft
+    /// entries. The rest are distributed round-robin.
     pub async fn submit(&self, content: Content, body: Bytes, charge: Charge) -> Landing {
         let submission = Submission { content, body, charge, turn: self.backlog.join() };
         let next = || self.next.fetch_add(1, Ordering::Relaxed) % self.ingesters.len();
@@ -280,7 +276,7 @@ impl Gate {
         let sent = self.ingesters[ingester].cast(IngesterMessage::Submit { submission, reply: reply.into() });
         let landing = if sent.is_ok() { landing.await.ok() } else { None };
         landing.unwrap_or_else(|| {
-            Landing::of(Verdict::Unavailable("the ingester was restarted; send the request again, whole"))
+            Landing::of(Verdict::Unavailable("the ingester was restarted; retry the whole request"))
         })
     }
 }

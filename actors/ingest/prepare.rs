@@ -1,7 +1,7 @@
-//! Turns a request as it was sent into the parts that shards are asked to store: inflate, decode, judge, split, encode.
+//! Converts a raw request into per-shard parts: decompresses, decodes, validates, splits and encodes it.
 //!
-//! It runs on a worker thread and keeps nothing but an encoder's buffers. The parts follow from the request alone, so a retry gives
-//! the same ones. It does not know who leads a shard.
+//! This runs on a worker thread and keeps no state except the encoder's buffers. The parts depend only on the request, so a retry produces
+//! the same parts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,56 +23,56 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::ingest::{Content, Submission};
 use crate::site::memory::Charge;
 
-/// A request, ready for its shards.
+/// A request that has been split into per-shard parts.
 #[derive(Debug)]
 pub struct Prepared {
-    /// What each shard is asked to store, the parts of one key in their order. Empty where nothing is to be stored.
+    /// The parts to store. Parts with the same key are in order. Empty if there is nothing to store.
     pub parts: Vec<(ShardId, SubBatch)>,
-    /// Records in the parts.
+    /// The number of records in the parts.
     pub accepted: usize,
-    /// Bytes of their lines and of the metadata they were sent with.
+    /// The size of the accepted lines and the metadata sent with them.
     pub raw_bytes: usize,
-    /// Records that were refused. Unless the request may be stored in part, one refusal leaves no parts.
+    /// The rejected records. Unless partial storage is allowed, any rejection leaves `parts` empty.
     pub refusals: Refusals,
-    /// What the parts take.
+    /// Memory reserved for the parts.
     pub charge: Charge,
-    /// Its records, where it is answered item by item.
     pub items: Items,
-    /// Whether its key comes from its body alone.
+    /// Whether the idempotency key is derived only from the body.
     pub is_keyed_by_body: bool,
 }
 
-/// The items of a request.
+/// The items of a request, for protocols that respond per item.
 #[derive(Debug, Default)]
 pub struct Items {
-    /// In their order.
+    /// The items in request order.
     pub list: Vec<Item>,
-    /// Those that have a key and so a part of their own: their places, by the `body` of that part.
+    /// Maps a part's `body` to an index in `list`, for items that have their own key and therefore their own part.
     pub keyed: BTreeMap<u64, usize>,
 }
 
 thread_local! {
-    /// Keeps its buffers and its zstd context from one request to the next.
+    /// Reused across requests to keep its buffers and zstd context.
     static ENCODER: RefCell<Encoder> = RefCell::new(Encoder::new());
 }
 
-/// How requests become parts: the same for all of a node.
+/// Settings for splitting a request into parts.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
-    /// How many shards there are.
+    /// The number of shards.
     pub shards: u32,
-    /// How streams find their shards.
+    /// How streams are routed to shards.
     pub strategy: Strategy,
-    /// Raw bytes at which a part is closed.
+    /// The uncompressed size at which a new part is started.
     pub part_bytes_max: usize,
-    /// How many streams the tenant may have in a shard, where it may have fewer than others.
+    /// The tenant's own limit of streams per shard, if it has one.
     pub streams_max: Option<u32>,
 }
 
-/// Prepares a request. `acceptance` has the node's clock; `draw` makes the key of a request that cannot be told from another.
+/// Prepares a request. `acceptance` supplies the current time. `draw` is a random value, used for the key if retries of the request cannot
+/// be detected.
 ///
 /// # Errors
-/// Where the body cannot be read at all, or the node has no memory for what is in it.
+/// If the body cannot be decoded, or there is not enough memory for its records.
 pub fn prepare(
     submission: Submission,
     acceptance: &Acceptance,
@@ -125,8 +125,8 @@ pub fn prepare(
     };
     let mut items = Items { list: items, keyed: BTreeMap::new() };
     for Keyed { item, key, stream } in keyed {
-        // A shard refuses a known key with another `body`. With a drawn one it refuses the item of a later request, and still knows
-        // this part when it is sent again after a failover.
+        // A shard rejects a known key with a different `body`. A random `body` makes it reject the same item in a later request, but still
+        // recognize this part when it is resent after a failover.
         let origin =
             Origin { key: RequestKey::of_record(&tenant, &key), body: draw.wrapping_add(item as u64), restored: false };
         items.keyed.insert(origin.body, item);
@@ -136,15 +136,17 @@ pub fn prepare(
     Ok(Prepared { parts, accepted, raw_bytes: bytes_accepted, refusals, charge, items, is_keyed_by_body }.settled())
 }
 
-/// A shard that stores a part without its excess streams does not remember which those were. With a key of its own, each stream is
-/// stored or refused whole. A retry then adds exactly the refused ones, and a bulk response can name their items. That takes more keys,
-/// so it is only for senders that resend after a refusal or are answered item by item.
+/// Returns true if each stream of the request gets its own idempotency key.
+///
+/// A shard that stores a part without its excess streams does not remember which those were. With its own key, each stream is stored or
+/// rejected as a whole. A retry then adds exactly the rejected streams, and a bulk response can identify their items. This uses more keys,
+/// so it is limited to senders that retry after a rejection or expect per-item responses.
 fn has_a_key_per_stream(kind: BodyKind, is_lenient: bool) -> bool {
     matches!(kind, BodyKind::Forward | BodyKind::Journal | BodyKind::Bulk | BodyKind::Document)
         || is_lenient && matches!(kind, BodyKind::LokiProtobuf | BodyKind::LokiJson)
 }
 
-/// One entry for each set of labels. Two entries would share a key, and the second would be skipped as known.
+/// Merges streams that have the same labels. Otherwise they would share a key, and the second would be skipped as a duplicate.
 fn merged(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
     let mut by_labels: BTreeMap<_, Vec<Record>> = BTreeMap::new();
     for StreamRecords { labels, mut records } in streams {
@@ -157,7 +159,7 @@ fn merged(streams: Vec<StreamRecords>) -> impl Iterator<Item = StreamRecords> {
 }
 
 impl Prepared {
-    /// From now on the request takes no more than its parts and items do.
+    /// Shrinks the memory reservation to the size of the parts and items.
     fn settled(mut self) -> Self {
         let parts: usize = self.parts.iter().map(|(_, part)| part.batch.len() + Command::SUB_BATCH_OVERHEAD).sum();
         self.charge.shrink_to((REQUEST_OVERHEAD_BYTES + parts + self.items.list.len() * RECORD_OVERHEAD_BYTES) as u64);
@@ -165,8 +167,8 @@ impl Prepared {
     }
 }
 
-/// The same for records of a backup. Their key stands for their content: another version of the encoder gives other
-/// bytes, and they are the same records all the same.
+/// Like [`prepare`], but for records from a backup. The body hash is derived from the key, because different encoder versions produce
+/// different bytes for the same records.
 fn prepare_restored(body: Bytes, key: Key, rules: &Rules, mut charge: Charge) -> Result<Prepared, ProtocolError> {
     let damaged = |error: BackupError| ProtocolError::Damaged { encoding: "batch", what: error.to_string() };
     let (tenant, streams) = replay::decode(body).map_err(damaged)?;
@@ -181,7 +183,7 @@ fn prepare_restored(body: Bytes, key: Key, rules: &Rules, mut charge: Charge) ->
     Ok(Prepared { parts, accepted, raw_bytes, refusals, charge, items, is_keyed_by_body: false }.settled())
 }
 
-/// What all parts of a request say of it.
+/// The fields shared by all parts of a request.
 #[derive(Clone, Copy)]
 struct Origin {
     key: Key,
@@ -190,7 +192,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// The parts of these records, encoded.
+    /// Splits `streams` into parts and encodes them.
     fn parts(&self, streams: Vec<StreamRecords>, tenant: &str, rules: &Rules) -> Vec<(ShardId, SubBatch)> {
         let Self { key, body, restored } = *self;
         let parts = split(streams, tenant, key, rules.shards, rules.strategy, rules.part_bytes_max);
@@ -251,17 +253,17 @@ mod tests {
         (0..count).map(|n| format!("{{\"ts\":{n},\"msg\":\"{n}\",\"labels\":{{\"app\":\"{}\"}}}}\n", n % 7)).collect()
     }
 
-    /// Text that no encoder makes smaller.
+    /// Generates incompressible text.
     fn noise(state: &mut u64, bytes: usize) -> String {
         let mut byte = || {
             *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            char::from(b'0' + u8::try_from(*state >> 58).expect("six bits"))
+            char::from(b'0' + u8::try_from(*state >> 58).expect("six bits fit in a u8"))
         };
         (0..bytes).map(|_| byte()).map(|byte| if byte == '\\' { '-' } else { byte }).collect()
     }
 
     #[test]
-    fn a_retry_gives_the_same_parts() {
+    fn a_retry_produces_the_same_parts() {
         let (first, again) = (prepared(&lines(100), false, None, 1), prepared(&lines(100), false, None, 2));
         assert_eq!((first.accepted, first.parts.len()), (100, 4));
         assert_eq!(first.parts, again.parts);
@@ -271,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_a_time_are_stored_again_unless_the_client_gave_a_key() {
+    fn lines_without_a_timestamp_are_deduplicated_only_with_an_idempotency_key() {
         let key = |key, draw| prepared("{\"msg\":\"x\"}", false, key, draw).parts[0].1.key;
         assert_ne!(key(None, 1), key(None, 2));
         assert_eq!(key(Some("k"), 1), key(Some("k"), 2));
     }
 
     #[test]
-    fn what_is_restored_keeps_its_time_its_metadata_and_its_order_and_is_judged_by_nobody() {
+    fn restored_records_skip_validation_and_keep_timestamps_metadata_and_order() {
         let metadata = vec![("detected_level".into(), "none".into()), ("a".into(), String::new().as_str().into())];
         let record = |timestamp| Record { timestamp, line: "".into(), metadata: metadata.clone() };
         let sent: Vec<Record> = [i64::MIN, i64::MAX, 0].map(record).into();
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_line_spoils_the_rest_unless_a_part_will_do() {
+    fn one_invalid_line_rejects_the_request_unless_partial_storage_is_allowed() {
         let body = format!("{}not json\n", lines(10));
         let whole = prepared(&body, false, None, 1);
         assert_eq!((whole.parts.len(), whole.accepted, whole.refusals.total()), (0, 0, 1));
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_takes_what_its_parts_take_and_is_refused_where_there_is_no_room_for_it() {
+    fn a_request_reserves_memory_for_its_parts_and_is_rejected_if_there_is_not_enough() {
         let account = Account::new(1 << 20);
         let prepare = |body: String| {
             let submission = Submission { charge: account.charge(0).unwrap(), ..submission(body, false, None) };
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_fits_into_an_entry_whatever_it_holds() {
+    fn every_part_fits_in_one_entry() {
         let mut state = 7;
         let mut body = String::new();
         for n in 0..12 {

@@ -1,8 +1,7 @@
-//! Queries: what a listener asks, what it hears back, and the gate that admits only what a node can carry.
+//! The read path between listeners and shards: request types and admission control for queries.
 //!
-//! `query` supervises the queriers; a query goes to one of them, in turn. Reading one shard is `reader`'s, wherever the
-//! shard lives; what other nodes ask of this one is answered in `peer`; tails follow shards in `tails`. Whatever works or holds
-//! memory for a query does so within what `turns` gives out.
+//! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
+//! `peer` serves reads for other nodes, and `tails` implements live tailing. `turns` schedules the CPU time and memory of all of them.
 
 mod peer;
 mod places;
@@ -41,62 +40,59 @@ use places::Places;
 use querier::{Ask, Querier, QuerierMessage};
 use reader::{Readers, ShardAnswer};
 
-/// The name of the supervisor in the tree.
+/// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "query";
 
-/// One query with all that its answer depends on.
+/// A query with its scope and response options.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// What is asked.
     pub query: Query,
-    /// Of what.
     pub scope: Scope,
-    /// Whether an answer may miss a shard, and say so.
+    /// Whether an unavailable shard produces a warning instead of an error.
     pub partial: bool,
-    /// How metadata is shown.
+    /// How metadata is encoded in the response.
     pub encoding: Encoding,
-    /// Whether the answer says how it came about.
+    /// Whether the response includes execution details.
     pub explain: bool,
 }
 
-/// Whose records are asked for, and which of them are not seen.
+/// The tenants that a query reads, and the access restrictions that apply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// Who asks.
+    /// The name of the caller.
     pub who: Arc<str>,
-    /// Whose, several as `a|b`; `None`: those of every tenant except the audit log.
+    /// The tenant, or several as `a|b`. `None` means all tenants except the audit log.
     pub tenant: Option<Arc<str>>,
-    /// What who asks may not see.
+    /// The records that the caller may not read.
     pub unseen: Vec<Hidden>,
     /// Whether streams get the label `__tenant_id__`.
     pub tenant_label: bool,
 }
 
 impl Scope {
-    /// Whether it names more than one tenant.
     pub fn has_several_tenants(&self) -> bool {
         self.tenant.as_ref().is_some_and(|tenants| tenants.contains('|'))
     }
 
-    /// Whether there are streams that who asks may not see.
+    /// Returns true if the caller is restricted to some streams.
     pub fn is_narrowed(&self) -> bool {
         !self.unseen.is_empty()
     }
 
-    /// What every shard must leave out. Shards of older builds understand this too.
+    /// Returns the records that every shard must exclude, in a form that older versions also understand.
     fn hidden(&self) -> impl Iterator<Item = Hidden> {
         let audit = || Hidden { tenant: Some(AUDIT_TENANT.to_owned()), matchers: Vec::new(), before: i64::MAX };
         self.unseen.iter().cloned().chain(self.tenant.is_none().then(audit))
     }
 
-    /// The least that any of the tenants may have of something, where one of them is bounded.
+    /// Returns the lowest value of a limit among the scope's tenants, or `None` if none of them sets it.
     fn bound(&self, site: &Site, of: impl Fn(&TenantLimits) -> Option<u64>) -> Option<usize> {
         let tenants = self.tenant.as_deref().into_iter().flat_map(|tenants| tenants.split('|'));
         let bounds = tenants.filter_map(|tenant| of(&site.board.limits_of(tenant)));
         bounds.min().map(|least| usize::try_from(least).unwrap_or(usize::MAX))
     }
 
-    /// What is asked of a shard.
+    /// Builds a shard request within this scope.
     fn request(&self, want: Want, hidden: Vec<Hidden>) -> ShardRequest {
         ShardRequest {
             tenant: self.tenant.as_deref().map(str::to_owned),
@@ -107,38 +103,37 @@ impl Scope {
     }
 }
 
-/// Whose copy of a shard is read.
+/// Which replica of a shard to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The leader's, with everything acknowledged before; another replica's where that is damaged.
+    /// Read from the leader, which sees all acknowledged writes. Falls back to another replica if the leader's data is corrupt.
     Leader,
-    /// That of this node, as far as it has applied.
+    /// Read the applied state of the local replica.
     Local,
 }
 
-/// Admission, and the way to the queriers. Cheap to clone.
+/// Admits queries and routes them to a querier. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct QueryGate {
     readers: Readers,
     queriers: Arc<[Address<QuerierMessage>]>,
     tickets: Arc<AtomicU64>,
     peers: Peers,
-    /// The open tails, and the queries that run.
+    /// Per-tenant counts of open tails and, below, of running queries.
     tails: Places,
     running: Places,
 }
 
-/// Records of a shard by offset.
+/// A page of records read from a shard by offset.
 #[derive(Debug)]
 pub struct Page(ShardAnswer);
 
 impl Page {
-    /// What was found.
     pub fn partial(&self) -> &Partial {
         &self.0.partial
     }
 
-    /// The answer that is made of it.
+    /// Encodes the page with `write` and marks the query as finished.
     pub fn answered(self, write: impl FnOnce(Partial) -> Written) -> Reply {
         let ShardAnswer { partial, held } = self.0;
         held.cost().answered();
@@ -147,7 +142,7 @@ impl Page {
 }
 
 impl QueryGate {
-    /// A gate whose queriers have their seats in the tree and do not run yet. Scans run on at most `workers` threads.
+    /// Registers the queriers in the supervision tree without starting them. Scans run on at most `workers` threads.
     pub fn new(site: &Site, workers: usize) -> Self {
         let seat = |number| site.tree.seat(&format!("querier-{number}"), Some(SUPERVISOR));
         Self {
@@ -160,7 +155,7 @@ impl QueryGate {
         }
     }
 
-    /// The supervisor of the queriers, below the node.
+    /// Returns the child spec of the queriers' supervisor, a child of the root.
     pub fn supervisor(&self, site: &Site) -> ChildSpec {
         let address = site.tree.seat::<SupervisorMessage>(SUPERVISOR, Some(crate::supervision::ROOT));
         let gate = self.clone();
@@ -173,15 +168,14 @@ impl QueryGate {
         })
     }
 
-    /// The node's handles.
     pub fn site(&self) -> &Site {
         self.readers.site()
     }
 
-    /// Asks, and waits for the answer as the client reads it. Dropping the future cancels the query.
+    /// Runs a query and returns the encoded response. Dropping the future cancels the query.
     ///
     /// # Errors
-    /// Why there is no answer; `QueryError::Busy` at once where too many queries wait.
+    /// Fails immediately with `QueryError::Busy` if too many queries are queued.
     pub async fn ask(&self, question: Question) -> Result<Reply, QueryError> {
         let came = Instant::now();
         let deadline = came + limits::QUERY_DEADLINE;
@@ -204,11 +198,8 @@ impl QueryGate {
         timeout_at(deadline, answered).await.unwrap_or(Err(QueryError::Deadline))
     }
 
-    /// Reads records of one shard by offset, also those that a retention rule hides: nothing is left out between two of
-    /// them. Dropping the future cancels the reading.
-    ///
-    /// # Errors
-    /// Why there is no answer.
+    /// Reads records from one shard by offset. Records hidden by a retention rule are included, so that retention leaves no gaps. Dropping
+    /// the future cancels the read.
     pub async fn records(
         &self,
         shard: ShardId,
@@ -218,7 +209,7 @@ impl QueryGate {
     ) -> Result<Page, QueryError> {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let reader = self.readers.reader(self.readers.turns().client()?);
-        // These records are returned as they are stored, and name their tenant in a field.
+        // These records are returned as stored. Their tenant is in a separate field.
         let scope = Scope { tenant_label: false, ..scope };
         let request = Arc::new(scope.request(Want::Offsets(query), scope.hidden().collect()));
         let read = async {
@@ -231,10 +222,10 @@ impl QueryGate {
         timeout_at(deadline, read).await.unwrap_or(Err(QueryError::Deadline)).map(Page)
     }
 
-    /// Follows a log query: first what there is since its start, then what is applied from then on.
+    /// Opens a tail, which returns the existing records since its start time and then new records as they are applied.
     ///
     /// # Errors
-    /// Why the tail was not opened; `QueryError::TooManyTails` past the tenant's bound.
+    /// Fails with `QueryError::TooManyTails` if the tenant has reached its limit.
     pub async fn tail(&self, question: TailQuestion) -> Result<Tail, QueryError> {
         let (tenant, most) = (question.scope.tenant.as_ref(), limits::TAILS_PER_TENANT_MAX);
         let max = question.scope.bound(self.site(), |limits| limits.tails).map_or(most, |own| own.min(most));
@@ -244,19 +235,19 @@ impl QueryGate {
         timeout_at(deadline, opening).await.unwrap_or(Err(QueryError::Deadline))
     }
 
-    /// Answers another node that reads a shard here.
+    /// Serves a shard read for another node.
     pub fn serve_peer(&self, from: NodeId, body: &[u8], answer: Answer) {
         self.peers.serve(&self.readers, from, body, answer);
     }
 
-    /// Stops what another node reads here: its client has left.
+    /// Cancels a shard read for another node whose client has disconnected.
     pub fn leave_peer(&self, from: NodeId, body: &[u8], answer: Answer) {
         self.peers.leave(from, body);
         answer.send(Ok(Bytes::new()));
     }
 }
 
-/// Tells a querier that nobody waits for the answer any more.
+/// Cancels a query in its querier when dropped.
 struct Leave {
     querier: Address<QuerierMessage>,
     ticket: u64,
@@ -264,7 +255,7 @@ struct Leave {
 
 impl Drop for Leave {
     fn drop(&mut self) {
-        // A querier that was restarted has forgotten the query.
+        // A restarted querier has already dropped the query.
         let _ = self.querier.cast(QuerierMessage::Leave { ticket: self.ticket });
     }
 }

@@ -1,8 +1,8 @@
-//! What nodes ask each other about a shard, and the answering side of it.
+//! The protocol for reading a shard on another node, and its server side.
 //!
-//! On the wire a request is one version byte, now 2, and MessagePack of `PeerRequest`, structures as arrays; the answer
-//! is a partial answer as `millpond::query` encodes it, or a fault whose detail is MessagePack of a `Refusal`. Who does not
-//! wait any more says so with the same version byte and MessagePack of the request's `Ticket`; the answer is empty.
+//! A request is a version byte (2) followed by a `PeerRequest` in MessagePack, with structs encoded as arrays. The response is a partial
+//! result as encoded by `millpond::query`, or a fault whose detail is a `Refusal` in MessagePack. A cancellation is the same version byte
+//! followed by the request's `Ticket` in MessagePack, and its response is empty.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,57 +25,56 @@ use super::turns::{Cost, Turns, WeakCost, counted};
 use crate::links::{Answer, Fault, Links, Method};
 
 const VERSION: u8 = 2;
-/// How long the news that nobody waits is worth carrying.
+/// The timeout for delivering a cancellation.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Which state of the shard is read.
+/// The consistency required of a remote read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum PeerSource {
-    /// Everything acknowledged before; the node must lead. Where `past` is given, it waits a while until the shard ends
-    /// past that offset.
+    /// Read all acknowledged writes. The node must be the leader.
     Leader {
-        /// The offset.
+        /// If set, wait up to `TAIL_WAIT` for the shard to grow past this offset.
         past: Option<u64>,
     },
-    /// What the node has applied, once that is everything before an offset.
+    /// Read the node's applied state.
     Applied {
-        /// The offset.
+        /// Wait until all records before this offset are applied.
         at_least: u64,
     },
 }
 
-/// Tells one request of a node from all its others: the life of its process, and a number within it. A node of an earlier version
-/// counts its requests; this one sets the highest bit, and says in those below it of which query the request is.
+/// Uniquely identifies a read among those sent by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Ticket {
-    /// The life.
+    /// The incarnation of the sending process.
     pub(super) boot: Boot,
-    /// The number.
+    /// The highest bit is set, the next 31 bits identify the query, and the low 32 bits count requests. Older versions send a plain request
+    /// counter.
     pub(super) number: u64,
 }
 
-/// Set where a ticket tells the query.
+/// Set in a ticket number that contains a query id.
 const TELLS_QUERY: u64 = 1 << 63;
 
 impl Ticket {
-    /// That of the request with the number `call`, for a query.
+    /// Creates the ticket for request number `call` of `query`.
     pub(super) fn new(boot: Boot, query: u64, call: u64) -> Self {
         Self { boot, number: TELLS_QUERY | (query << 32 & !TELLS_QUERY) | call & u64::from(u32::MAX) }
     }
 
-    /// What the requests of one query have in common, where the ticket tells it.
+    /// Returns the query that the request belongs to, if the ticket identifies it.
     fn query(self) -> Option<(Boot, u64)> {
         (self.number & TELLS_QUERY != 0).then_some((self.boot, self.number >> 32))
     }
 }
 
-/// A shard is to be read on another node.
+/// A request to read a shard on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PeerRequest {
     ticket: Ticket,
     shard: ShardId,
     source: PeerSource,
-    /// How long the caller waits, in milliseconds.
+    /// The caller's timeout, in milliseconds.
     patience: u64,
     #[serde(with = "serde_bytes")]
     request: Vec<u8>,
@@ -106,11 +105,11 @@ impl PeerRequest {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
-        decoded("read of a shard", bytes)
+        decoded("shard read request", bytes)
     }
 }
 
-/// Tells the node that reads for us that nobody waits for it, unless its answer came first.
+/// Cancels a remote read when dropped, unless the read has completed.
 pub(super) struct Leaving<'a> {
     links: &'a Links,
     node: NodeId,
@@ -122,7 +121,7 @@ impl<'a> Leaving<'a> {
         Self { links, node, ticket: Some(ticket) }
     }
 
-    /// The node has ended the read by itself.
+    /// Disarms the guard, because the remote read has already ended.
     pub(super) fn ended(mut self) {
         self.ticket = None;
     }
@@ -131,19 +130,19 @@ impl<'a> Leaving<'a> {
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
-            // The call is on its way; where it is lost the node stops at the end of our patience.
+            // Fire and forget. If the cancellation is lost, the remote read stops at its timeout.
             drop(self.links.call(self.node, Method::Leave, encoded(&ticket), LEAVE_PATIENCE));
         }
     }
 }
 
-/// How each read is told that nobody waits for it any more.
+/// The cancellation channel of each running read.
 type Reads = BTreeMap<(NodeId, Ticket), oneshot::Sender<()>>;
 
-/// What queries of other nodes cost here.
+/// The scheduler handles of queries from other nodes.
 type Costs = BTreeMap<(NodeId, Boot, u64), WeakCost>;
 
-/// The reads that run here for other nodes. Cheap to clone.
+/// Serves shard reads for other nodes. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
     places: Arc<Semaphore>,
@@ -162,7 +161,7 @@ impl Peers {
         self.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the query of a request costs here: the same for all that it reads at a time.
+    /// Returns the scheduler handle for a request. Concurrent reads of the same query share one handle.
     fn cost(&self, turns: &Turns, from: NodeId, ticket: Ticket) -> Cost {
         let Some((boot, query)) = ticket.query() else { return turns.open(Kind::Peer) };
         let mut costs = self.costs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -175,11 +174,11 @@ impl Peers {
         cost
     }
 
-    /// Reads a shard for another node, beside whoever called.
+    /// Serves a shard read for another node in a background task.
     pub(super) fn serve(&self, readers: &Readers, from: NodeId, body: &[u8], answer: Answer) {
         let refuse = |answer: Answer, refusal: &Refusal| answer.send(Err(Fault::application(refusal.encode())));
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
-            refuse(answer, &Refusal::NotNow("its node reads for too many others".to_owned()));
+            refuse(answer, &Refusal::NotNow("its node is serving too many reads for other nodes".to_owned()));
             return;
         };
         let asked = match PeerRequest::decode(body) {
@@ -201,16 +200,16 @@ impl Peers {
             match outcome {
                 Some(Ok(bytes)) => answer.send(Ok(bytes)),
                 Some(Err(refusal)) => refuse(answer, &told(refusal, asked.shard)),
-                // Nobody waits for an answer.
+                // The read was cancelled.
                 None => drop(answer),
             }
             drop(place);
         });
     }
 
-    /// Stops a read that another node does not wait for any more, if it still runs.
+    /// Cancels a read for another node, if it is still running.
     pub(super) fn leave(&self, from: NodeId, body: &[u8]) {
-        if let Ok(ticket) = decoded::<Ticket>("leave", body) {
+        if let Ok(ticket) = decoded::<Ticket>("read cancellation", body) {
             drop(self.reads().remove(&(from, ticket)));
         }
     }
@@ -220,7 +219,7 @@ fn failed(error: QueryError) -> Refusal {
     Refusal::Failed { error, end: 0 }
 }
 
-/// A refusal in words that a node of an earlier version knows, too.
+/// Converts an error into one that older versions can decode.
 fn told(refusal: Refusal, shard: ShardId) -> Refusal {
     match refusal {
         Refusal::Failed { error: error @ QueryError::NoRoom { .. }, end } => {
@@ -254,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_comes_back_as_it_was_sent() {
+    fn a_request_round_trips() {
         let want = Want::Offsets(OffsetQuery { logs: None, from: Some(7), limit: 3 });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
         for source in [PeerSource::Leader { past: Some(9) }, PeerSource::Applied { at_least: 4 }] {
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_tells_which_requests_are_of_one_query() {
+    fn a_ticket_identifies_its_query() {
         let ticket = |query, call| Ticket::new(Boot(7), query, call);
         assert_eq!(ticket(3, 1).query(), ticket(3, 2).query());
         assert!(ticket(3, 1) != ticket(3, 2) && ticket(3, 1).query() != ticket(4, 1).query());
@@ -277,16 +276,16 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_keeps_its_error() {
+    fn a_read_failure_round_trips() {
         let error = QueryError::Damaged { shard: ShardId(1), range: None, what: "block 3".to_owned() };
         let refusal = Refusal::Failed { error, end: 12 };
         assert_eq!(Refusal::decode(&refusal.encode()), refusal);
     }
 
     #[test]
-    fn an_error_that_earlier_versions_do_not_know_is_told_in_their_words() {
+    fn an_error_unknown_to_older_versions_is_sent_as_unavailable() {
         let refusal = Refusal::Failed { error: QueryError::NoRoom { held: 5 }, end: 12 };
-        let Refusal::Failed { error, end: 12 } = told(refusal, ShardId(3)) else { panic!("it is a failure") };
+        let Refusal::Failed { error, end: 12 } = told(refusal, ShardId(3)) else { panic!("expected a failed scan") };
         assert!(matches!(error, QueryError::Unavailable { shard: ShardId(3), .. }), "{error}");
         assert!(error.to_string().contains("narrow"), "{error}");
     }

@@ -1,13 +1,13 @@
-//! How many of something are open at once, of each tenant and in all. The lock is held for counting only.
+//! Per-tenant and total concurrency limits. The lock is held only to update the counts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What is open, by tenant. Cheap to clone.
+/// Counts the permits held by each tenant. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Places(Arc<Mutex<BTreeMap<Arc<str>, usize>>>);
 
-/// One that is open.
+/// A permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Taken {
     places: Places,
@@ -15,8 +15,8 @@ pub(super) struct Taken {
 }
 
 impl Places {
-    /// A place for one more of a tenant, unless it has so many, or all together have. Those of nobody in particular are counted
-    /// together.
+    /// Acquires a permit, unless the tenant already holds `most` or all tenants together hold `of_all`. Requests without a tenant share one
+    /// count.
     pub(super) fn take(&self, tenant: Option<&Arc<str>>, most: usize, of_all: usize) -> Option<Taken> {
         let tenant = tenant.cloned().unwrap_or_default();
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_has_so_many_places_and_one_that_is_left_makes_room() {
+    fn permits_are_limited_per_tenant_and_released_on_drop() {
         let (places, tenant) = (Places::default(), Arc::from("acme"));
         let mut open: Vec<Taken> = (0..3).map(|_| places.take(Some(&tenant), 3, 9).unwrap()).collect();
         assert!(places.take(Some(&tenant), 3, 9).is_none());

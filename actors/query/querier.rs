@@ -1,9 +1,9 @@
-//! `querier-K`: scatters a query over the shards, and gathers their parts.
+//! The `querier-K` actor, which scatters a query over the shards and gathers their partial results.
 //!
-//! Parent: `query`. It receives queries from listeners and parts from its errands, one task for each shard that is
-//! being read; it sends nothing but what it gathered. Where a part was cut, the same shard is asked to go on; where a shard
-//! is lost, the query fails with its name, or goes on without it if the caller allowed that. The last step, from parts
-//! to the bytes of the answer, is the listener's, on a worker thread. A restart loses the queries it had; their clients hear 503.
+//! Its supervisor is `query`. It receives queries from listeners and spawns one task per shard read. If a partial result was truncated, it
+//! requests the rest from the same shard. If a shard is unavailable, the query fails with an error naming the shard, or continues without
+//! it if the caller allows partial results. The listener encodes the final response on a worker thread. A restart drops running queries,
+//! and their clients get a 503.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,51 +26,42 @@ use super::{Question, Reply};
 use crate::site::Site;
 use crate::supervision::{Actor, ActorError, Own};
 
-/// What a querier does.
 pub(super) enum QuerierMessage {
-    /// Answer a query.
+    /// Runs a query.
     Ask {
-        /// A number that no other query of this node has.
+        /// The query id, unique on this node.
         ticket: u64,
-        /// The query.
         ask: Ask,
     },
-    /// Nobody waits for a query any more.
+    /// Cancels a query.
     Leave {
-        /// The query.
         ticket: u64,
     },
-    /// An errand came back.
+    /// A shard read completed.
     Found {
-        /// For which query.
         ticket: u64,
-        /// Its place among the errands of the query.
+        /// The id of the read within the query.
         errand: u64,
-        /// What the shard holds of the answer.
         outcome: Result<Box<ShardAnswer>, QueryError>,
     },
-    /// A query has reached its deadline.
+    /// A query reached its deadline.
     Expired {
-        /// The query.
         ticket: u64,
     },
 }
 
-/// A query and who asks it.
+/// A query submitted to a querier.
 pub(super) struct Ask {
-    /// The query.
     pub(super) question: Box<Question>,
-    /// When it must be answered.
     pub(super) deadline: Instant,
-    /// How long it waited until it ran.
+    /// The time spent waiting for admission.
     pub(super) queued: Duration,
-    /// What it costs.
+    /// The query's scheduler handle.
     pub(super) cost: Cost,
-    /// The listener that waits.
     pub(super) reply: RpcReplyPort<Result<Gathered, QueryError>>,
 }
 
-/// What the shards found for a query.
+/// The partial results gathered for a query.
 pub(super) struct Gathered {
     question: Box<Question>,
     gather: Gather,
@@ -80,18 +71,17 @@ pub(super) struct Gathered {
     gathered: Duration,
 }
 
-/// Runs one querier.
+/// The querier actor.
 #[derive(Debug)]
 pub(super) struct Querier;
 
-/// The state of a querier.
 pub(super) struct QuerierState {
     myself: Own<QuerierMessage>,
     readers: Readers,
     queries: BTreeMap<u64, Running>,
 }
 
-/// A query whose answer is open.
+/// A query in progress.
 struct Running {
     reader: Reader,
     found: Gathered,
@@ -107,12 +97,12 @@ struct Running {
 #[derive(Clone)]
 struct Errand {
     shard: ShardId,
-    /// The place of the request among those of the query.
+    /// The index of the request among the query's shard requests.
     number: usize,
     request: Arc<ShardRequest>,
 }
 
-/// A task that ends with its handle.
+/// A task that is aborted on drop.
 struct Task(JoinHandle<()>);
 
 impl Drop for Task {
@@ -167,7 +157,7 @@ impl QuerierState {
         self.pump(ticket);
     }
 
-    /// Sends errands while there is room, and answers when the last came back.
+    /// Starts shard reads up to the fan-out limit, and replies once the last one has completed.
     fn pump(&mut self, ticket: u64) {
         let Some(running) = self.queries.get_mut(&ticket) else { return };
         while running.errands.len() < running.fan_out()
@@ -183,7 +173,7 @@ impl QuerierState {
                     part.partial.made.asked = micros(asked.elapsed());
                     Box::new(part)
                 });
-                // A querier that ended has dropped its clients.
+                // If the querier has stopped, its queries have already failed.
                 let _ = myself.cast(QuerierMessage::Found { ticket, errand: number, outcome });
             });
             running.errands.insert(number, (errand, Task(task)));
@@ -218,7 +208,7 @@ impl QuerierState {
 
     fn fail(&mut self, ticket: u64, error: QueryError) {
         if let Some(running) = self.queries.remove(&ticket) {
-            // Who no longer waits has closed the connection.
+            // The client may have disconnected.
             let _ = running.reply.send(Err(error));
         }
     }
@@ -226,27 +216,27 @@ impl QuerierState {
     fn conclude(&mut self, ticket: u64) {
         if let Some(Running { found, timer, reply, .. }) = self.queries.remove(&ticket) {
             drop(timer);
-            // Who no longer waits has closed the connection.
+            // The client may have disconnected.
             let _ = reply.send(Ok(found));
         }
     }
 }
 
 impl Running {
-    /// How many shards are read at once: fewer where the answer is large, so that it may take what one query may, and not just what
-    /// parts on their way leave of that.
+    /// Returns how many shards to read concurrently. The fan-out shrinks as the result grows, so that in-flight partial results do not use
+    /// up the query's memory limit.
     fn fan_out(&self) -> usize {
         let (held, most) = (self.found.gather.bytes(), self.reader.cost().most());
         if held < most / 4 {
             return limits::QUERY_FANOUT_MAX;
         }
-        // A part takes up to twice as much in memory as on its way.
+        // A partial result takes up to twice its encoded size in memory.
         (most.saturating_sub(held) / (2 * limits::PARTIAL_BYTES)).clamp(1, limits::QUERY_FANOUT_MAX)
     }
 }
 
 impl Gathered {
-    /// Adds a part; answers what to ask the same shard next.
+    /// Adds a partial result. Returns the follow-up request for the same shard, if any.
     fn add(
         &mut self,
         request: usize,
@@ -260,10 +250,10 @@ impl Gathered {
         next
     }
 
-    /// Makes the answer of it, on a worker thread.
+    /// Merges and encodes the response on a worker thread.
     ///
     /// # Errors
-    /// As [`Gather::finish`]; `QueryError::Cancelled` where the work panicked.
+    /// Same as [`Gather::finish`], or `QueryError::Cancelled` if the worker panicked.
     pub(super) async fn conclude(self, site: &Site) -> Result<Reply, QueryError> {
         let Self { question, gather, mut held, queued, since, gathered } = self;
         let cost = held.cost().clone();
@@ -271,7 +261,7 @@ impl Gathered {
         let finish = move |_: &_, began: Instant| {
             let mut answer = gather.finish()?;
             if question.scope.is_narrowed() {
-                // How much was looked at tells of streams that are not seen.
+                // Scan statistics would leak information about streams that the caller may not read.
                 answer.seen = Seen::default();
             }
             let took = Took { queued, ran: since.elapsed(), gathered, merged: began.elapsed() };
@@ -286,7 +276,7 @@ impl Gathered {
     }
 }
 
-/// Whether a shard is missing, rather than the query wrong.
+/// Returns true if the error means that a shard could not be read, as opposed to a problem with the query.
 fn is_loss(error: &QueryError) -> bool {
     matches!(
         error,

@@ -1,8 +1,8 @@
-//! Reads one shard, wherever it lives: through its leader, so that everything acknowledged before is seen, and where
-//! the leader's copy is damaged through another replica that has at least as much.
+//! Reads one shard, local or remote. Reads go to the leader, so they see all acknowledged writes. If the leader's data is corrupt, they
+//! fall back to a replica that has applied at least as much.
 //!
-//! Scans run on worker threads in turns, which `turns` gives out. A future of this file that is dropped stops its scan at the
-//! next block, or within one at the next record that stages work on.
+//! Scans run on worker threads in time slices granted by `turns`. Dropping a read future stops its scan at the next block, or at the next
+//! record that runs through pipeline stages.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -32,16 +32,16 @@ use crate::messages::{ReadRefusal, ReplicaMessage};
 use crate::shards::scrubber::{ScrubberMessage, Suspect, scrubber_seat};
 use crate::site::Site;
 
-/// How long a replica may take to say what it holds; an election takes longer and is waited for by asking again.
+/// The timeout for getting a read view from a replica. An election takes longer and is covered by retries.
 const READ_PATIENCE: Duration = Duration::from_millis(950);
 
-/// Whence readers come. Cheap to clone.
+/// Creates a [`Reader`] for each query. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Readers {
     site: Site,
     retention: Arc<Policy>,
     turns: Turns,
-    /// Requests to other nodes so far.
+    /// The number of requests sent to other nodes.
     calls: Arc<AtomicU64>,
 }
 
@@ -53,28 +53,27 @@ pub(super) struct Reader {
     cost: Cost,
 }
 
-/// What was read of a shard, and what it takes.
+/// A shard's partial result and the memory reserved for it.
 #[derive(Debug)]
 pub(super) struct ShardAnswer {
     pub(super) partial: Partial,
     pub(super) held: Held,
 }
 
-/// A duration as parts carry it.
+/// Converts a duration to microseconds, the unit used in partial results.
 pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Why one attempt gave nothing.
+/// The reason why one read attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Refusal {
-    /// Another attempt may succeed: what is missing.
+    /// A transient failure, with a description. A retry may succeed.
     NotNow(String),
-    /// The scan failed. The shard ended at `end` in the view that was scanned.
+    /// The scan failed.
     Failed {
-        /// Why.
         error: QueryError,
-        /// The first offset not given out.
+        /// The end offset (exclusive) of the view that was scanned.
         end: u64,
     },
 }
@@ -83,15 +82,15 @@ impl Refusal {
     fn of(refusal: ReadRefusal) -> Self {
         let why = match refusal {
             ReadRefusal::NotLeader(_) => "its leader changed",
-            ReadRefusal::Recovering => "its replica is starting",
-            ReadRefusal::Busy => "its leader could not confirm that it leads",
-            ReadRefusal::NoRecords => "it holds no records",
+            ReadRefusal::Recovering => "its replica is recovering",
+            ReadRefusal::Busy => "its leader could not confirm its leadership",
+            ReadRefusal::NoRecords => "it does not store log records",
         };
         Self::NotNow(why.to_owned())
     }
 }
 
-/// A scan between two turns, and what it holds.
+/// A scan between two time slices, with its memory reservation.
 struct Underway {
     scan: Scan,
     held: Held,
@@ -99,15 +98,15 @@ struct Underway {
     paused: bool,
 }
 
-/// What a turn of a scan ended with.
+/// The result of one time slice of a scan.
 enum Outcome {
     More(Box<Underway>),
     Done(Box<ShardAnswer>),
-    /// What it held found no room beside what others hold, and is forgotten.
+    /// There was not enough free query memory, so the scan's results were discarded.
     NoRoom,
 }
 
-/// Stops a scan when nobody waits for it any more.
+/// Stops a scan when dropped.
 struct Stop(Arc<AtomicBool>);
 
 impl Drop for Stop {
@@ -117,14 +116,14 @@ impl Drop for Stop {
 }
 
 impl Readers {
-    /// Readers that together have so many turns on worker threads at once.
+    /// Creates readers that share `workers` worker slots.
     pub(super) fn new(site: Site, workers: usize) -> Self {
         let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards()));
         let turns = Turns::new(&site, workers);
         Self { site, retention, turns, calls: Arc::default() }
     }
 
-    /// One for a query.
+    /// Returns a reader for one query.
     pub(super) fn reader(&self, cost: Cost) -> Reader {
         Reader { site: self.site.clone(), calls: Arc::clone(&self.calls), cost }
     }
@@ -133,8 +132,10 @@ impl Readers {
         &self.turns
     }
 
-    /// What the retention hides now, by the clock of this node as far as the others agree with it. Shard time would not
-    /// do: it stands still where nothing is stored, and differs from shard to shard within one answer. And what who asks may not see.
+    /// Returns the records to exclude: those past retention and those that the caller may not read.
+    ///
+    /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
+    /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &Scope) -> Vec<Hidden> {
         let now = self.site.board.sober(self.site.env.clock.now());
         let cluster = self.site.board.cluster().borrow().clone();
@@ -147,7 +148,7 @@ impl Readers {
         self.retention.hidden(now).into_iter().chain(of_tenants).chain(scope.hidden()).collect()
     }
 
-    /// Starts to gather the answer to a query within a scope.
+    /// Creates the merger for a query's partial results.
     pub(super) fn gather(&self, query: Query, scope: &Scope) -> Gather {
         Gather::new(query, scope.tenant.as_deref()).hiding(self.hidden(scope)).labeling_tenants(scope.tenant_label)
     }
@@ -166,7 +167,7 @@ impl Reader {
         &self.cost
     }
 
-    /// Reads a shard as of now. It follows leadership, and gives up where nobody leads for `UNAVAILABLE_AFTER`.
+    /// Performs a linearizable read of a shard. Follows leader changes, and fails if there is no leader for `UNAVAILABLE_AFTER`.
     pub(super) async fn read(
         &self,
         shard: ShardId,
@@ -176,7 +177,7 @@ impl Reader {
         self.read_past(shard, request, None, deadline).await
     }
 
-    /// The same, once the shard ends past an offset, or after a while.
+    /// Like `read`, but first waits up to `TAIL_WAIT` for the shard to grow past offset `past`.
     pub(super) async fn read_past(
         &self,
         shard: ShardId,
@@ -231,15 +232,15 @@ impl Reader {
         }
     }
 
-    /// Ends when a node is no longer known to lead a shard.
+    /// Completes when a different node is known to lead the shard.
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
         let Some(seat) = self.site.board.seat(shard) else { return };
         let moved = |standing: &crate::board::Standing| standing.leader.is_some_and(|now| now != leader);
-        // The board outlives everybody who watches it.
+        // The sender outlives all subscribers, so this cannot fail.
         let _ = seat.subscribe().wait_for(|seat| moved(&seat.standing)).await;
     }
 
-    /// Reads the replica of this node as the leader it is thought to be.
+    /// Performs a linearizable read of the local replica, which must be the leader.
     pub(super) async fn read_as_leader(
         &self,
         shard: ShardId,
@@ -257,18 +258,18 @@ impl Reader {
         }
     }
 
-    /// Waits until the replica of this node has applied past an offset, does not lead, or a while is over.
+    /// Waits until the local replica has applied past offset `past`, is not the leader, or `TAIL_WAIT` has elapsed.
     async fn wait_past(&self, shard: ShardId, past: u64) {
         let Some(seat) = self.site.board.seat(shard) else { return };
         let mut seat = seat.subscribe();
         let node = self.site.env.node;
         let ready = seat.wait_for(|seat| seat.standing.next_offset.0 > past || seat.standing.leader != Some(node));
-        // Nothing new is an answer too: who asked asks again.
+        // A timeout is not an error. The caller gets an empty result and polls again.
         let _ = timeout(limits::TAIL_WAIT, ready).await;
     }
 
-    /// Reads the replica of this node as far as it has applied; where it leads, with everything acknowledged before: a
-    /// leader that has just started has not applied yet what its log holds.
+    /// Reads the applied state of the local replica. On the leader the read is linearizable, because a leader that has just started may not
+    /// have applied its Raft log yet.
     pub(super) async fn read_local(
         &self,
         shard: ShardId,
@@ -283,7 +284,7 @@ impl Reader {
         self.read_here(shard, request).await
     }
 
-    /// Reads the replica of this node as far as it has applied.
+    /// Reads the applied state of the local replica.
     pub(super) async fn read_here(
         &self,
         shard: ShardId,
@@ -292,7 +293,7 @@ impl Reader {
         self.read_applied(shard, request, 0).await.map_err(|refusal| refusal.error(shard))
     }
 
-    /// Reads the replica of this node once it has applied everything before an offset.
+    /// Reads the local replica once it has applied all records before offset `at_least`.
     pub(super) async fn read_applied(
         &self,
         shard: ShardId,
@@ -310,7 +311,7 @@ impl Reader {
                 }
             }
             if began.elapsed() >= limits::UNAVAILABLE_AFTER {
-                return Err(Refusal::NotNow("its replica is behind".to_owned()));
+                return Err(Refusal::NotNow("its replica is lagging".to_owned()));
             }
             sleep(LEADER_POLL).await;
         }
@@ -319,10 +320,10 @@ impl Reader {
     async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(View, Made), Refusal> {
         let began = Instant::now();
         let not_now = |why: &str| Refusal::NotNow(why.to_owned());
-        let replica = self.site.board.replica(shard).ok_or_else(|| not_now("there is no such shard"))?;
+        let replica = self.site.board.replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
         let (reply, view) = oneshot();
         let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
-        replica.cast(read).map_err(|_| not_now("no replica of it runs on the node asked"))?;
+        replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
         match timeout(READ_PATIENCE, view).await {
             Ok(Ok(view)) => {
                 let view = view.map_err(Refusal::of)?;
@@ -330,11 +331,12 @@ impl Reader {
                 Ok((view, Made { node, leads: linearizable, view: view_took, ..Made::default() }))
             }
             Ok(Err(_)) => Err(not_now("its replica was restarted")),
-            Err(_) => Err(not_now("its leader could not confirm in time that it leads")),
+            Err(_) => Err(not_now("its leader timed out confirming its leadership")),
         }
     }
 
-    /// Reads a view. `None`: what was read found no room; the query may go on again, and reads a newer view.
+    /// Scans a view. If query memory runs out, waits until the query may continue and returns `None`. The caller then retries with a newer
+    /// view.
     async fn scan(
         &self,
         view: View,
@@ -356,7 +358,7 @@ impl Reader {
             let turn = self.cost.turn(paused).await.map_err(failed)?;
             let (stop, running) = (Arc::clone(&stop.0), Arc::clone(&running));
             let work = move |turn: &Turn, began| {
-                // The scan counts as running until the turn is over, also where nobody waits for it.
+                // The scan counts as running until the time slice ends, even if it was cancelled.
                 let _running = running;
                 advance(next()?, turn, began, &stop)
             };
@@ -377,15 +379,15 @@ impl Reader {
         }
     }
 
-    /// Has a file looked at, and repaired, that was found damaged by reading it here.
+    /// Asks the scrubber to verify and repair a segment in which a local read found corruption.
     fn suspect(&self, shard: ShardId, error: &QueryError) {
         if let QueryError::Damaged { range: Some(range), .. } = error {
-            // A scrubber that does not run now looks at every file soon after it starts.
+            // If the scrubber is not running, it checks every file soon after it starts.
             let _ = scrubber_seat(&self.site, shard).cast(ScrubberMessage::Look(Suspect::Segment(range.first)));
         }
     }
 
-    /// Spends a turn on a scan; its time is added to those of the part.
+    /// Runs scan work in a time slice, and adds the wait and scan times to `made`.
     async fn work<T: Send + 'static>(
         &self,
         shard: ShardId,
@@ -394,7 +396,7 @@ impl Reader {
         work: impl FnOnce(&Turn, Instant) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<T, QueryError> {
         let (outcome, waited, worked) = spend(&self.site, turn, work).await.ok_or_else(|| {
-            let what = "the scan panicked; the log says where".to_owned();
+            let what = "the scan panicked; see the server log for details".to_owned();
             QueryError::Storage { shard, what }
         })?;
         made.waited += micros(waited);
@@ -402,7 +404,7 @@ impl Reader {
         outcome
     }
 
-    /// Tries every other replica once, for the leader's copy is damaged.
+    /// Tries each other replica once, after the leader's data turned out to be corrupt.
     async fn read_elsewhere(
         &self,
         shard: ShardId,
@@ -412,7 +414,7 @@ impl Reader {
         deadline: Instant,
         damage: QueryError,
     ) -> Result<ShardAnswer, QueryError> {
-        tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are damaged, other replicas are asked");
+        tracing::error!(name: "corrupt_segment_read", %shard, node = damaged_on.0, error = %damage, "stored records are corrupt, trying other replicas");
         let cluster = self.site.board.cluster().borrow().clone();
         let nodes = cluster.shards().placement(shard).map(|placement| placement.replicas.keys().copied());
         let mut unreached = None;
@@ -426,13 +428,13 @@ impl Reader {
                 Ok(part) => return Ok(part),
                 Err(Refusal::Failed { error: QueryError::Damaged { .. }, .. }) => {}
                 Err(Refusal::Failed { error, .. }) => return Err(error),
-                Err(Refusal::NotNow(why)) => unreached = Some(format!("{damage}; node {node} may have a copy: {why}")),
+                Err(Refusal::NotNow(why)) => unreached = Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}")),
             }
         }
         Err(unreached.map_or(damage, |why| QueryError::Unavailable { shard, why }))
     }
 
-    /// Reads a shard on another node: again where the answer found no room, once the query may go on.
+    /// Reads a shard on another node. If the result does not fit in query memory, reads it again once the query may continue.
     async fn call(
         &self,
         shard: ShardId,
@@ -478,14 +480,14 @@ impl Reader {
         }
     }
 
-    /// Whether the replica of this node follows its group: what it applies is what the group applies.
+    /// Returns true if the local replica is serving and has a leader, so that it keeps up with its Raft group.
     pub(super) fn follows(&self, shard: ShardId) -> bool {
         let standing = self.site.board.standing(shard);
         standing.is_some_and(|standing| standing.phase == Phase::Serving && standing.leader.is_some())
     }
 }
 
-/// Reads on until the scan is done or its turn is over.
+/// Advances the scan until it finishes or its time slice ends.
 fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBool) -> Result<Outcome, QueryError> {
     let stopped = || stop.load(Ordering::Relaxed);
     let (at_records, paused, mut looked) = (Cell::new(None), Cell::new(false), began);
@@ -493,7 +495,7 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
         if stopped() {
             return Pace::Stop;
         }
-        // Reading a block up to its first record counts for nothing: it is done again after a pause.
+        // Start timing at the first record. The work before it is repeated after every pause, so it is not progress.
         let since = at_records.get().unwrap_or_else(|| {
             let now = Instant::now();
             at_records.set(Some(now));
@@ -517,7 +519,7 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
             if !underway.held.fits(underway.scan.bytes())? {
                 return Ok(Outcome::NoRoom);
             }
-            // A core idles while a turn is handed on, so a query that is alone keeps its turn.
+            // A core idles during the handoff between slices, so the query keeps its slice if no other query is waiting.
             if must_end || turn.holds_up_others() {
                 return Ok(Outcome::More(Box::new(underway)));
             }
@@ -526,7 +528,7 @@ fn advance(mut underway: Underway, turn: &Turn, began: Instant, stop: &AtomicBoo
     }
 }
 
-/// Spends a turn on a worker thread; answers the outcome, how long it had waited, and how long it worked. `None`: it panicked.
+/// Runs `work` in a time slice on a worker thread. Returns its result, the wait time and the run time, or `None` if it panicked.
 pub(super) async fn spend<T: Send + 'static>(
     site: &Site,
     mut turn: Turn,
@@ -537,7 +539,7 @@ pub(super) async fn spend<T: Send + 'static>(
         let began = turn.begin();
         let outcome = work(&turn, began);
         drop(turn);
-        // Who does not wait any more needs no outcome.
+        // The caller may have been cancelled.
         let _ = done.send((outcome, began - asked, began.elapsed()));
     };
     site.env.blocking.run(Lane::Query, Box::new(work));
@@ -553,12 +555,12 @@ impl Refusal {
     }
 
     pub(super) fn encode(&self) -> bytes::Bytes {
-        rmp_serde::to_vec(self).expect("plain data always encodes").into()
+        rmp_serde::to_vec(self).expect("encoding to a Vec cannot fail").into()
     }
 
-    /// Reads what another node encoded; anything else is one that may be asked again.
+    /// Decodes a failure sent by another node. Undecodable bytes are treated as a transient failure.
     pub(super) fn decode(bytes: &[u8]) -> Self {
         rmp_serde::from_slice(bytes)
-            .unwrap_or_else(|_| Self::NotNow("its node answered what this one cannot read".into()))
+            .unwrap_or_else(|_| Self::NotNow("its node sent a response that could not be decoded".into()))
     }
 }

@@ -1,4 +1,4 @@
-//! An answer on its way to its client: a first piece, and what is written of the rest as the client takes it.
+//! A streamed query response. The first chunk is encoded up front, and the rest as the client reads it.
 
 use bytes::Bytes;
 use millpond::limits::ANSWER_PIECE_BYTES;
@@ -6,16 +6,15 @@ use millpond::query::written::Written;
 
 use super::turns::{Held, counted};
 
-/// An answer. What it takes counts as held by queries until it is dropped, and each piece until that is sent.
+/// A query response. Its data counts as query memory until it is dropped, and each chunk until it is sent.
 #[derive(Debug)]
 pub struct Reply {
-    /// The beginning; where there is no rest, all of it.
+    /// The first chunk, or the whole response if `rest` is `None`.
     pub first: Bytes,
-    /// What is not written yet.
     pub rest: Option<Rest>,
 }
 
-/// The rest of an answer.
+/// The part of a response that has not been encoded yet.
 #[derive(Debug)]
 pub struct Rest {
     written: Written,
@@ -23,14 +22,14 @@ pub struct Rest {
 }
 
 impl Reply {
-    /// Writes the first piece.
+    /// Encodes the first chunk.
     pub(super) fn new(written: Written, held: Held) -> Self {
         let mut rest = Rest { written, held };
         let first = rest.piece();
         Self { first, rest: (!rest.written.is_done()).then_some(rest) }
     }
 
-    /// All of it at once.
+    /// Returns the whole response.
     #[cfg(test)]
     pub fn whole(self) -> Bytes {
         let Some(rest) = self.rest else { return self.first };
@@ -45,12 +44,12 @@ impl Rest {
         counted(piece, self.held.cost())
     }
 
-    /// The next piece; `None` where all of it was written.
+    /// Returns the next chunk, or `None` at the end of the response.
     pub fn next_piece(&mut self) -> Option<Bytes> {
         (!self.written.is_done()).then(|| self.piece())
     }
 
-    /// Whether queries wait for the memory that others hold.
+    /// Returns true if any query is waiting for memory.
     pub fn is_in_demand(&self) -> bool {
         self.held.cost().are_others_short()
     }

@@ -1,9 +1,8 @@
-//! Tails: a log query that goes on. First what there is since its start, then every record that passes, as it is applied.
+//! Live tailing. A tail returns the existing records since its start time, then each matching record as it is applied.
 //!
-//! A tail is a cursor for each shard: the next offset to look at. Offsets are given once, and what one replica has
-//! applied every other applies as well, so nothing is left out or comes twice, whoever leads. A shard with a replica on
-//! this node is followed there; another one on its leader, which answers when it has something new. A reader that
-//! does not keep up holds the cursors where they are: what waits for it waits on the disks.
+//! A tail keeps one cursor per shard: the next offset to read. Offsets are never reused and all replicas apply the same records, so leader
+//! changes cause neither gaps nor duplicates. A shard with a local replica is followed locally. Other shards are long-polled on their
+//! leader. A slow client stops the cursors from advancing, so its backlog stays on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,32 +24,30 @@ use super::places::Taken;
 use super::reader::{Reader, Readers, ShardAnswer};
 use super::turns::Held;
 
-/// A tail to be opened.
+/// A request to open a tail.
 #[derive(Clone, Debug)]
 pub struct TailQuestion {
-    /// Whose records, and which of them.
     pub scope: Scope,
-    /// Which records.
     pub logs: LogExpr,
-    /// From when on, in nanoseconds since the Unix epoch.
+    /// The start time, in nanoseconds since the Unix epoch.
     pub start: i64,
-    /// Most records of what was there before; the newest.
+    /// The maximum number of existing records to return. The newest are kept.
     pub limit: u32,
 }
 
-/// Records that a reader is sent together, and what they take.
+/// A batch of records for the client, with its memory reservation.
 #[derive(Debug)]
 struct Frame {
     records: Vec<AnswerRecord>,
     held: Held,
 }
 
-/// An open tail. Dropping it ends it.
+/// An open tail. Dropping it closes the tail.
 #[derive(Debug)]
 pub struct Tail {
     history: Option<Frame>,
     frames: mpsc::Receiver<Result<Frame, QueryError>>,
-    /// What the frame takes that the reader has now.
+    /// The memory reservation of the frame that was returned last.
     shown: Option<Held>,
     _followers: JoinSet<()>,
     _place: Taken,
@@ -90,17 +87,14 @@ impl Tail {
         Ok(Self { history, frames, shown: None, _followers: followers, _place: place })
     }
 
-    /// The next records, at least one, in the order of each shard's offsets; what was there before comes first, in the
-    /// order of time.
-    ///
-    /// # Errors
-    /// Why the tail cannot go on.
+    /// Returns the next non-empty batch of records. Existing records come first, in timestamp order. New records follow in offset order
+    /// within each shard.
     pub async fn next(&mut self) -> Result<Vec<AnswerRecord>, QueryError> {
-        // Who asks for more has sent what came before.
+        // The caller has sent the previous frame, so release its memory.
         self.shown = None;
         let frame = match self.history.take() {
             Some(history) => history,
-            // Followers end only with an error, or with the node.
+            // Followers stop only on an error or at shutdown.
             None => self.frames.recv().await.unwrap_or(Err(QueryError::Cancelled))?,
         };
         self.shown = Some(frame.held);
@@ -108,7 +102,7 @@ impl Tail {
     }
 }
 
-/// What there is since the start, and where each shard ended when it was read.
+/// Returns the existing records since the start time, and each shard's end offset at the time it was read.
 async fn history(
     readers: &Readers,
     question: &TailQuestion,
@@ -131,8 +125,8 @@ async fn history(
     let mut cursors = BTreeMap::new();
     let mut shards = (0..reader.site().board.shards()).map(ShardId);
     let mut parts = JoinSet::new();
-    // Each shard is read by a task of its own: a reading that nobody polls, while a part is continued below, could have
-    // been given the turn that the others wait for.
+    // Read each shard in its own task. Otherwise a read that is not polled while the loop below awaits a follow-up request could hold the
+    // time slice that the others are waiting for.
     let read_next = |parts: &mut JoinSet<_>, shard: Option<ShardId>| {
         let Some(shard) = shard else { return };
         let (reader, request) = (reader.clone(), Arc::clone(&request));
@@ -155,14 +149,14 @@ async fn history(
         }
     }
     let Outcome::Records(mut records) = gather.finish()?.outcome else { return Err(QueryError::Cancelled) };
-    // A part that was continued may have met records past the cursor: they come again, by offset.
+    // A follow-up request may have seen records past the cursor. Drop them, because the follower will return them.
     records.retain(|record| record.offset < cursors[&record.shard]);
     records.reverse();
     reader.cost().answered();
     Ok((Frame { records, held }, cursors))
 }
 
-/// Follows one shard.
+/// Tails one shard.
 struct Follower {
     reader: Reader,
     readers: Readers,
@@ -178,7 +172,7 @@ impl Follower {
             let frame = match self.read().await {
                 Ok(None) => continue,
                 Ok(Some(frame)) => Ok(frame),
-                // Leadership moves, nodes come back, others give back what they hold: the cursor stays where it is.
+                // These errors are transient (leader change, node restart, memory pressure). Retry from the same cursor.
                 Err(
                     QueryError::Unavailable { .. }
                     | QueryError::Deadline
@@ -197,7 +191,7 @@ impl Follower {
         }
     }
 
-    /// Waits for something new and reads it; nothing after a while.
+    /// Waits for new records and reads them. Returns `None` if no matching record arrives in time.
     async fn read(&mut self) -> Result<Option<Frame>, QueryError> {
         let limit = limits::TAIL_RECORDS_PER_FRAME;
         let want = Want::Offsets(OffsetQuery { logs: Some(self.logs.clone()), from: Some(self.cursor), limit });
@@ -216,7 +210,7 @@ impl Follower {
                 return Ok(None);
             }
             match self.reader.read_here(self.shard, &request).await {
-                // A damaged copy here says nothing about the others.
+                // Other replicas may be intact.
                 Err(QueryError::Damaged { .. }) => self.reader.read(self.shard, &request, deadline).await?,
                 read => read?,
             }
@@ -230,7 +224,7 @@ impl Follower {
         Ok((!records.is_empty()).then_some(Frame { records, held }))
     }
 
-    /// Waits until the replica of this node has applied past the cursor; not longer than a while.
+    /// Waits up to `TAIL_WAIT` for the local replica to apply past the cursor. Returns false on timeout.
     async fn applied_more(&self) -> bool {
         let Some(seat) = self.reader.site().board.seat(self.shard) else { return false };
         let mut seat = seat.subscribe();
@@ -243,8 +237,8 @@ fn found(partial: Partial) -> Result<FoundRecords, QueryError> {
     match partial.found {
         Found::Records(found) => Ok(found),
         Found::Counts(_) | Found::Folds(_) | Found::Texts(_) | Found::Series(_) | Found::Overview(_) => {
-            let why = "it answers another kind of request".to_owned();
-            Err(QueryError::Codec { what: "partial answer".to_owned(), version: None, why })
+            let why = "the result type does not match the request".to_owned();
+            Err(QueryError::Codec { what: "partial result".to_owned(), version: None, why })
         }
     }
 }

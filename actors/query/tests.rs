@@ -1,4 +1,4 @@
-//! Queries and tails of one node over replicas that hold what a test puts into them, in paused time.
+//! Tests queries and tails on a single node with fake replicas and a paused clock.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -37,7 +37,7 @@ use crate::site::memory::Accounts;
 use crate::site::transfers::Transfers;
 use crate::supervision::{Actor, ActorError, Own, Root, TreeHandle, TreeIdentity, spawn_root};
 
-/// The routes of queries, for somebody who may ask for everything.
+/// Returns the query routes for a caller with full access.
 fn routes(gate: QueryGate) -> axum::Router {
     let anybody = Arc::new(millpond::access::Identity::anybody());
     crate::listeners::http::query::router(gate).layer(axum::Extension(anybody))
@@ -47,7 +47,7 @@ const NODE: NodeId = NodeId(1);
 
 type Held = Arc<Mutex<Shard>>;
 
-/// Answers reads from a shard that the test writes to.
+/// A fake replica that serves reads from a shard that the test writes to.
 struct Stand;
 
 impl Actor for Stand {
@@ -134,7 +134,7 @@ impl World {
         });
     }
 
-    /// Stores lines in a shard, a nanosecond apart from `time` on, and publishes that they are there.
+    /// Stores lines in a shard, one nanosecond apart starting at `time`, and publishes the new end offset.
     fn store(&mut self, shard: u32, time: i64, lines: &[&str]) {
         self.entries += 1;
         let record = |(at, line): (i64, &&str)| Record { timestamp: time + at, line: (*line).into(), metadata: vec![] };
@@ -164,19 +164,19 @@ impl World {
         Ok(serde_json::from_slice(&self.gate.ask(question).await?.whole()).unwrap())
     }
 
-    /// Whether no query runs, waits or holds anything.
+    /// Returns true if no query is running, queued or holding memory.
     fn is_at_rest(&self) -> bool {
         self.gate.readers.turns().clients() == (0, 0) && self.site.memory.queries.used() == 0
     }
 
-    /// Stores so many lines of 200 KB.
+    /// Stores `lines` lines of 200 KB each.
     fn store_long(&mut self, lines: usize) {
         for number in 0..lines {
             self.store(0, 1, &[&format!("{number} {}", "long".repeat(50_000))]);
         }
     }
 
-    /// An answer with every record, of which its client has not read anything.
+    /// Queries all records and returns the response without reading its body.
     async fn unread(&self) -> Response<Body> {
         let routes = TowerToHyperService::new(routes(self.gate.clone()));
         let address = "/loki/api/v1/query_range?start=0&end=1000&limit=5000&query=%7Bapp%3D%22x%22%7D";
@@ -184,12 +184,12 @@ impl World {
     }
 
     async fn tail(&self, text: &str) -> Result<Tail, QueryError> {
-        let Expr::Logs(logs) = parser::parse(text)? else { panic!("a log query") };
+        let Expr::Logs(logs) = parser::parse(text)? else { panic!("expected a log query") };
         self.gate.tail(TailQuestion { scope: Scope::default(), logs, start: 0, limit: 3 }).await
     }
 }
 
-/// What a client of the query routes hears: status and body.
+/// Sends a GET request to the query routes and returns the status and body.
 async fn heard(gate: &QueryGate, address: &str) -> (u16, String) {
     let routes = TowerToHyperService::new(routes(gate.clone()));
     let answer = routes.call(hyper::Request::get(address).body(Body::empty()).unwrap()).await.unwrap();
@@ -203,7 +203,7 @@ fn lines(found: &[AnswerRecord]) -> Vec<&str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_merges_what_every_shard_holds() {
+async fn a_query_merges_the_results_of_all_shards() {
     let mut world = World::start(3).await;
     world.store(0, 10, &["a1", "b1"]);
     world.store(2, 5, &["a2"]);
@@ -216,14 +216,14 @@ async fn a_query_merges_what_every_shard_holds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_nobody_leads_fails_the_query_with_its_name_or_is_named_missing() {
+async fn a_leaderless_shard_is_named_in_the_error_or_in_a_partial_result_warning() {
     let mut world = World::start(2).await;
     world.store(0, 10, &["here"]);
     world.lead(1, None);
     let began = Instant::now();
     let error = world.ask("{app=\"x\"}", false).await.unwrap_err();
     assert!(matches!(&error, QueryError::Unavailable { shard: ShardId(1), .. }), "{error}");
-    assert!(began.elapsed() < Duration::from_secs(2), "a client is told within two seconds");
+    assert!(began.elapsed() < Duration::from_secs(2), "the query must fail within two seconds");
     let answer = world.ask("{app=\"x\"}", true).await.unwrap();
     assert_eq!(answer["partial"], true);
     assert!(answer["warnings"][0].as_str().unwrap().contains("shard-1"));
@@ -231,7 +231,7 @@ async fn a_shard_nobody_leads_fails_the_query_with_its_name_or_is_named_missing(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_waits_for_a_new_leader_a_while() {
+async fn a_query_waits_briefly_for_a_new_leader() {
     let mut world = World::start(1).await;
     world.store(0, 10, &["late"]);
     world.lead(0, None);
@@ -245,7 +245,7 @@ async fn a_query_waits_for_a_new_leader_a_while() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queries_past_the_bound_wait_and_past_that_are_refused() {
+async fn excess_queries_are_queued_and_rejected_when_the_queue_is_full() {
     let world = World::start(1).await;
     world.lead(0, None);
     let most = limits::QUERIES_RUNNING_MAX + limits::QUERIES_QUEUED_MAX;
@@ -256,7 +256,7 @@ async fn queries_past_the_bound_wait_and_past_that_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_query_that_nobody_waits_for_is_forgotten() {
+async fn a_cancelled_query_releases_its_resources() {
     let world = World::start(1).await;
     world.lead(0, None);
     let left = tokio::time::timeout(Duration::from_millis(100), world.ask("{app=\"x\"}", false)).await;
@@ -266,7 +266,7 @@ async fn a_query_that_nobody_waits_for_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_hears_what_is_wrong_as_text_and_one_that_left_is_counted() {
+async fn errors_are_returned_as_text_and_every_status_is_counted() {
     let world = World::start(1).await;
     let labels = "/loki/api/v1/labels";
     assert_eq!(heard(&world.gate, labels).await, (200, r#"{"data":[],"status":"success"}"#.to_owned()));
@@ -283,7 +283,7 @@ async fn a_client_hears_what_is_wrong_as_text_and_one_that_left_is_counted() {
         all.push(turns.client().unwrap());
         all.last().unwrap().go_on().await.unwrap();
     }
-    assert_eq!(heard(&world.gate, labels).await.0, 504, "no room came free before the deadline");
+    assert_eq!(heard(&world.gate, labels).await.0, 504, "no query finished before the deadline");
     let waiting: Vec<_> = (0..limits::QUERIES_QUEUED_MAX).map(|_| turns.client().unwrap()).collect();
     let (status, text) = heard(&world.gate, labels).await;
     assert_eq!(status, 429);
@@ -315,7 +315,7 @@ async fn a_crashed_querier_answers_503_and_the_next_query_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_by_offset_come_from_the_leader_or_from_here() {
+async fn records_can_be_read_by_offset_from_the_leader_or_the_local_replica() {
     let mut world = World::start(1).await;
     world.store(0, 1, &["a", "b", "c"]);
     let read = |source| {
@@ -323,7 +323,7 @@ async fn records_by_offset_come_from_the_leader_or_from_here() {
     };
     for source in [Source::Leader, Source::Local] {
         let page = read(source).await.unwrap();
-        let Found::Records(found) = page.partial().found.clone() else { panic!("records") };
+        let Found::Records(found) = page.partial().found.clone() else { panic!("expected records") };
         assert_eq!((found.next, found.complete), (3, true));
         let found = records(ShardId(0), found);
         assert_eq!(lines(&found), ["b", "c"]);
@@ -336,7 +336,7 @@ async fn records_by_offset_come_from_the_leader_or_from_here() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tail_and_a_query_show_what_stages_make_of_each_record() {
+async fn tails_and_queries_return_the_output_of_pipeline_stages() {
     let mut world = World::start(2).await;
     let text = "{app=\"x\"} | json | n > 1 | drop n | label_format name=app";
     world.store(0, 1, &["{\"n\":1}", "{\"n\":2,\"a\":\"first\"}"]);
@@ -359,14 +359,14 @@ async fn a_tail_and_a_query_show_what_stages_make_of_each_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tail_goes_on_after_what_was_there_and_across_leaders() {
+async fn a_tail_continues_after_existing_records_and_across_leader_changes() {
     let mut world = World::start(2).await;
     world.store(0, 10, &["old", "1", "2"]);
     world.store(1, 5, &["skipped"]);
     world.store(1, 20, &["3"]);
     let mut tail = world.tail("{app=\"x\"} != \"skipped\"").await.unwrap();
     let first = tail.next().await.unwrap();
-    assert_eq!(lines(&first), ["1", "2", "3"], "the newest three, in order of time");
+    assert_eq!(lines(&first), ["1", "2", "3"], "the newest three, in timestamp order");
     world.store(1, 1, &["4", "skipped", "5"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["4", "5"]);
     world.lead(1, Some(NodeId(2)));
@@ -374,14 +374,14 @@ async fn a_tail_goes_on_after_what_was_there_and_across_leaders() {
     assert_eq!(lines(&tail.next().await.unwrap()), ["6"]);
     world.lead(1, None);
     world.store(1, 1, &["7"]);
-    assert_eq!(lines(&tail.next().await.unwrap()), ["7"], "what is applied is committed");
+    assert_eq!(lines(&tail.next().await.unwrap()), ["7"], "applied records are committed, so no leader is needed");
     world.lead(1, Some(NODE));
     world.store(0, 1, &["8"]);
     assert_eq!(lines(&tail.next().await.unwrap()), ["8"]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_does_not_keep_up_misses_nothing() {
+async fn a_slow_tail_client_misses_no_records() {
     let mut world = World::start(1).await;
     let mut tail = world.tail("{app=\"x\"}").await.unwrap();
     let sent: Vec<String> = (0..40).map(|number| number.to_string()).collect();
@@ -397,7 +397,7 @@ async fn a_reader_that_does_not_keep_up_misses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_takes_nothing_is_cut_off_and_its_memory_given_back() {
+async fn a_stalled_client_is_disconnected_and_its_memory_is_released() {
     let mut world = World::start(1).await;
     world.store_long(10);
     let queries = world.site.memory.queries.clone();
@@ -409,16 +409,16 @@ async fn a_reader_that_takes_nothing_is_cut_off_and_its_memory_given_back() {
     tokio::time::sleep(half).await;
     let second = read.frame().await.unwrap().unwrap().into_data().unwrap();
     tokio::time::sleep(half + Duration::from_secs(1)).await;
-    assert!(queries.used() > whole / 2, "it has taken something since");
+    assert!(queries.used() > whole / 2, "reading a chunk must reset the stall timeout");
     tokio::time::sleep(half).await;
     assert!(queries.used() as usize <= first.len() + second.len() + 2_000, "{}", queries.used());
-    assert!(read.frame().await.unwrap().is_err(), "it does not look whole");
+    assert!(read.frame().await.unwrap().is_err(), "a truncated response must end with an error");
     drop((first, second, read));
     assert!(world.is_at_rest());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_answer_holds_is_given_back_as_it_is_read_and_when_its_reader_leaves() {
+async fn response_memory_is_released_as_it_is_read_and_on_disconnect() {
     let mut world = World::start(1).await;
     world.store_long(10);
     let queries = world.site.memory.queries.clone();
@@ -440,7 +440,7 @@ async fn what_an_answer_holds_is_given_back_as_it_is_read_and_when_its_reader_le
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_that_stall_keep_no_small_query_waiting_and_hold_no_more_than_there_is() {
+async fn stalled_clients_neither_delay_small_queries_nor_exceed_the_memory_limit() {
     let mut world = World::start(2).await;
     world.store_long(200);
     world.store(1, 1, &["short"]);

@@ -1,7 +1,7 @@
-//! Gives out turns on worker threads, and counts what queries hold. Who is next is decided in `millpond::query::turns`.
+//! The async wrapper around the query scheduler in `millpond::query::turns`. Grants time slices on worker threads and tracks query memory.
 //!
-//! Each query has a [`Cost`]; whatever works or holds memory for it has a handle to that, and the last one that is dropped ends it.
-//! The lock is held for deciding only.
+//! Each query has a [`Cost`] handle, shared by everything that runs or holds memory for it. Dropping the last clone removes the query from
+//! the scheduler. The lock is held only for scheduling decisions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,14 +22,14 @@ use crate::metrics::Running;
 use crate::site::Site;
 use crate::site::memory::Charge;
 
-/// The queries of a node. Cheap to clone.
+/// The query scheduler of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Turns(Arc<Desk>);
 
 #[derive(Debug)]
 struct Desk {
     site: Site,
-    /// Whether anybody waits for a place: who works then pauses after a while.
+    /// Whether any query is waiting for a worker slot. If so, running scans pause when their time slice expires.
     waited_for: AtomicBool,
     state: Mutex<State>,
 }
@@ -39,27 +39,27 @@ struct State {
     core: turns::Turns,
     waiting: BTreeMap<Ticket, Sender<Stage>>,
     at_work: BTreeMap<Ticket, Arc<AtomicBool>>,
-    /// One for each query that runs.
+    /// One metrics guard per running query.
     running: Vec<Running>,
     charge: Charge,
 }
 
-/// How far a turn has come.
+/// The state of a request for a time slice.
 #[derive(Debug)]
 enum Stage {
     Waiting,
-    /// The query goes on without a place here.
+    /// The query may continue, and needs no worker slot.
     Elsewhere,
     AtWork {
-        /// Whether somebody else is to have its place now.
+        /// Set if the slice should yield its worker slot to another query.
         interrupted: Arc<AtomicBool>,
-        /// How long it goes on where others wait.
+        /// How long the slice may run if other queries are waiting.
         allowance: Duration,
     },
 }
 
 impl State {
-    /// Those that may go on now, and with what.
+    /// Grants all requests that can proceed. Returns each waiter with its new state.
     fn give(&mut self) -> Vec<(Sender<Stage>, Stage)> {
         let mut given = Vec::new();
         while let Some((ticket, allowance)) = self.core.give() {
@@ -74,19 +74,19 @@ impl State {
         given
     }
 
-    /// Tells the account of the node what queries hold.
+    /// Reports the memory held by queries to the node's memory pool.
     fn count(&mut self) {
         self.charge.count(self.core.held());
     }
 }
 
 impl Turns {
-    /// Turns on so many worker threads.
+    /// Creates a scheduler with `places` worker slots.
     pub(super) fn new(site: &Site, places: usize) -> Self {
         let account = &site.memory.queries;
         let running = usize::try_from(site.config.node.limits.queries_running_max).unwrap_or(usize::MAX);
         let core = turns::Turns::new(Bounds { places, running, bytes: account.planned() });
-        let charge = account.charge(0).expect("nothing always fits");
+        let charge = account.charge(0).expect("an empty reservation always succeeds");
         let (waiting, at_work) = (BTreeMap::new(), BTreeMap::new());
         let state = Mutex::new(State { core, waiting, at_work, running: Vec::new(), charge });
         Self(Arc::new(Desk { site: site.clone(), waited_for: AtomicBool::new(false), state }))
@@ -96,7 +96,7 @@ impl Turns {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes what is known, and lets those go on that may now.
+    /// Updates the state, then wakes the queries that can proceed.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
         let changed = change(&mut state);
@@ -115,13 +115,13 @@ impl Turns {
         state.count();
         drop(state);
         for (waiting, given) in given {
-            // Who left meanwhile ends the turn by dropping it.
+            // A cancelled waiter releases its slice on drop.
             let _ = waiting.send(given);
         }
         changed
     }
 
-    /// A new query; `QueryError::Busy` where too many clients wait.
+    /// Registers a client query. Fails with `QueryError::Busy` if the queue is full.
     pub(super) fn client(&self) -> Result<Cost, QueryError> {
         let opened = self.change(|State { core, .. }| {
             let (running, queued) = core.clients();
@@ -132,7 +132,7 @@ impl Turns {
         opened.map(|number| self.cost(number))
     }
 
-    /// What another node reads here, or a tail.
+    /// Registers a tail or a read for another node.
     pub(super) fn open(&self, kind: Kind) -> Cost {
         self.cost(self.change(|state| state.core.open(kind)))
     }
@@ -141,19 +141,19 @@ impl Turns {
         Cost(Arc::new(Open { turns: self.clone(), number }))
     }
 
-    /// How many queries of clients run, and how many wait.
+    /// Returns the number of running and queued client queries.
     #[cfg(test)]
     pub(super) fn clients(&self) -> (usize, usize) {
         self.state().core.clients()
     }
 
-    /// Whether a query waits for others to give back what they hold.
+    /// Returns true if any query is waiting for memory.
     pub(super) fn are_short(&self) -> bool {
         self.state().core.is_short()
     }
 }
 
-/// What one query costs the node: the time that it had, and what it holds. Cheap to clone.
+/// A query's handle to the scheduler, which tracks its CPU time and memory. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Cost(Arc<Open>);
 
@@ -169,7 +169,7 @@ impl Drop for Open {
     }
 }
 
-/// A cost that others may have ended.
+/// A weak reference to a [`Cost`].
 #[derive(Debug)]
 pub(super) struct WeakCost(Weak<Open>);
 
@@ -188,23 +188,23 @@ impl Cost {
         WeakCost(Arc::downgrade(&self.0))
     }
 
-    /// A number by which other nodes know that several reads are of one query.
+    /// Returns the query id, which lets other nodes group the reads of one query.
     pub(super) fn number(&self) -> u64 {
         self.0.number.0
     }
 
-    /// Waits until the query may go on, where it needs no worker thread for it.
+    /// Waits until the query may continue, without taking a worker slot.
     ///
     /// # Errors
-    /// `QueryError::NoRoom` where it waits too long for others to give back what they hold.
+    /// `QueryError::NoRoom` if the query times out waiting for memory.
     pub(super) async fn go_on(&self) -> Result<(), QueryError> {
         self.wait(Wish::Leave).await.map(drop)
     }
 
-    /// Waits for a turn on a worker thread: for new work, or for work that was interrupted.
+    /// Waits for a time slice on a worker thread. `interrupted` means that paused work is being resumed.
     ///
     /// # Errors
-    /// As [`Cost::go_on`].
+    /// Same as [`Cost::go_on`].
     pub(super) async fn turn(&self, interrupted: bool) -> Result<Turn, QueryError> {
         self.wait(if interrupted { Wish::GoOn } else { Wish::Begin }).await
     }
@@ -227,7 +227,7 @@ impl Cost {
                 Err(_) if turns.state().core.lacks_room(*number) => {
                     return Err(QueryError::NoRoom { held: self.held() });
                 }
-                // It waits for those before it, which is no reason to give up.
+                // The query is only queued behind others, so keep waiting.
                 Err(_) => {}
             }
         }
@@ -237,44 +237,41 @@ impl Cost {
         self.0.turns.state().core.held_by(self.0.number)
     }
 
-    /// The query has waited so long for something to come.
+    /// Subtracts time spent waiting for new records from the query's accumulated CPU time.
     pub(super) fn rested(&self, waited: Duration) {
         self.0.turns.change(|state| state.core.rested(self.0.number, micros(waited)));
     }
 
-    /// The query runs no more; what is held of its answer has yet to be sent.
+    /// Marks the query as finished. It still holds the memory of its unsent response.
     pub(super) fn answered(&self) {
         self.0.turns.change(|state| state.core.answered(self.0.number));
     }
 
-    /// Whether other queries wait for memory.
+    /// Returns true if any query is waiting for memory.
     pub(super) fn are_others_short(&self) -> bool {
         self.0.turns.are_short()
     }
 
-    /// Counts what the query holds at one place.
+    /// Reserves memory for the query without checking limits.
     pub(super) fn hold(&self, bytes: usize) -> Held {
         let mut held = Held { cost: self.clone(), bytes: 0 };
         held.set(bytes);
         held
     }
 
-    /// Whether the query holds no more than one may.
-    ///
-    /// # Errors
-    /// `QueryError::Memory` where it does.
+    /// Fails with `QueryError::Memory` if the query exceeds the per-query memory limit.
     pub(super) fn check(&self) -> Result<(), QueryError> {
         let (held, most) = (self.held(), self.most());
         if held <= most as u64 { Ok(()) } else { Err(QueryError::Memory { max: most }) }
     }
 
-    /// The most that one query may hold.
+    /// Returns the per-query memory limit, in bytes.
     pub(super) fn most(&self) -> usize {
         usize::try_from(self.0.turns.state().core.bounds().most()).unwrap_or(usize::MAX)
     }
 }
 
-/// A turn of a query. Dropping it lets the next one go on.
+/// A query's time slice. Dropping it frees the worker slot.
 #[derive(Debug)]
 pub(super) struct Turn {
     cost: Cost,
@@ -285,24 +282,25 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// When the query began to wait for it.
+    /// Returns when the slice was requested.
     pub(super) fn asked(&self) -> Instant {
         self.asked
     }
 
-    /// The work begins.
+    /// Records and returns the time at which work starts.
     pub(super) fn begin(&mut self) -> Instant {
         self.began = Instant::now();
         self.began
     }
 
-    /// Whether another query waits.
+    /// Returns true if another query is waiting.
     pub(super) fn holds_up_others(&self) -> bool {
         let Open { turns, number } = &*self.cost.0;
         turns.state().core.do_others_wish(*number)
     }
 
-    /// Whether it goes on: it does at least for a while after `since`, and longer where nobody waits for its place.
+    /// Decides whether the scan should continue or pause. It runs for a minimum time after `since`, and indefinitely if no query is waiting
+    /// for a worker slot.
     pub(super) fn pace(&self, since: Instant) -> Pace {
         let Stage::AtWork { interrupted, allowance } = &self.stage else { return Pace::GoOn };
         if !self.cost.0.turns.0.waited_for.load(Ordering::Relaxed) {
@@ -331,7 +329,7 @@ impl Drop for Turn {
     }
 }
 
-/// Bytes that a query holds at one place, until this is dropped.
+/// A query's memory reservation, released on drop.
 #[derive(Debug)]
 pub(super) struct Held {
     cost: Cost,
@@ -339,24 +337,24 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// It is so many from now on.
+    /// Resizes the reservation without checking limits.
     pub(super) fn set(&mut self, bytes: usize) {
         let (before, Open { turns, number }) = (std::mem::replace(&mut self.bytes, bytes), &*self.cost.0);
         if bytes < before {
             turns.change(|state| state.core.hold(*number, 0, (before - bytes) as u64));
         } else if bytes > before {
-            // Nobody may go on because of that.
+            // Growing a reservation cannot unblock another query, so skip rescheduling.
             let mut state = turns.state();
             state.core.hold(*number, (bytes - before) as u64, 0);
             state.count();
         }
     }
 
-    /// It is so many from now on, if that finds room. Where it does not, what they are for must be forgotten, and may be read again
-    /// once the query goes on.
+    /// Resizes the reservation if there is enough free memory. If this returns false, the caller must discard the data, and may read it
+    /// again once the query can continue.
     ///
     /// # Errors
-    /// `QueryError::Memory` where the query would hold more than one may.
+    /// `QueryError::Memory` if the query would exceed the per-query memory limit.
     pub(super) fn fits(&mut self, bytes: usize) -> Result<bool, QueryError> {
         let Some(more) = bytes.checked_sub(self.bytes).filter(|more| *more > 0) else {
             self.set(bytes);
@@ -376,12 +374,11 @@ impl Held {
         Ok(fits)
     }
 
-    /// Whose they are.
     pub(super) fn cost(&self) -> &Cost {
         &self.cost
     }
 
-    /// Takes over what was held elsewhere.
+    /// Merges another reservation into this one.
     pub(super) fn join(&mut self, mut other: Self) {
         self.bytes += std::mem::take(&mut other.bytes);
     }
@@ -393,7 +390,7 @@ impl Drop for Held {
     }
 }
 
-/// Bytes on their way out, which are counted until they are gone.
+/// A buffer with its memory reservation.
 struct Counted {
     bytes: Vec<u8>,
     _held: Held,
@@ -405,7 +402,7 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// Bytes that a query holds until whoever sends them has done so.
+/// Wraps a buffer so that it counts as the query's memory until it has been sent and dropped.
 pub(super) fn counted(bytes: Vec<u8>, cost: &Cost) -> Bytes {
     let held = cost.hold(bytes.capacity());
     Bytes::from_owner(Counted { bytes, _held: held })

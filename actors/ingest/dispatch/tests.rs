@@ -1,3 +1,5 @@
+//! Tests the dispatcher against a fake cluster view.
+
 use std::time::Duration;
 
 use millpond::id::Key;
@@ -36,7 +38,7 @@ impl Surroundings for Cluster {
     }
 }
 
-/// An entry that was sent, in short.
+/// A summary of a sent entry.
 #[derive(Debug, PartialEq, Eq)]
 struct Sent {
     flight: u64,
@@ -46,7 +48,7 @@ struct Sent {
     in_part: bool,
 }
 
-/// An ingester without its actor: it sends to nobody, and the test says what becomes of each entry.
+/// Drives a dispatcher without an actor. The test supplies the outcome of each entry.
 struct Ingester {
     dispatch: Dispatch,
     cluster: Cluster,
@@ -57,7 +59,7 @@ struct Ingester {
 }
 
 impl Ingester {
-    /// One that knows node 1 to lead both shards, and may have one entry of each on its way.
+    /// Starts with node 1 leading both shards and a limit of one in-flight entry per shard.
     fn new() -> Self {
         let cluster = Cluster { leaders: [(SHARD, ONE), (OTHER, ONE)].into(), in_part: true, has_majority: false };
         let (dispatch, now) = (Dispatch::new(1 << 20, 1), Instant::now());
@@ -68,7 +70,7 @@ impl Ingester {
         for effect in self.dispatch.handle(self.now, &self.cluster, event) {
             match effect {
                 Effect::Send { flight, shard, to, payload } => {
-                    let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("a batch") };
+                    let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("expected a batch command") };
                     let keys = subs.iter().map(|sub| sub.key.0).collect();
                     self.sent.push(Sent { flight, shard, to, keys, in_part });
                 }
@@ -78,7 +80,7 @@ impl Ingester {
         }
     }
 
-    /// A request with a part of so many bytes for each of these shards. Its key is its number.
+    /// Submits a request with one part of `bytes` bytes per shard. The request id is also its key.
     fn request(&mut self, shards: &[ShardId], bytes: usize, in_part: bool) -> u64 {
         let request = self.dispatch.open(self.now, in_part);
         let part = |part| SubBatch {
@@ -102,12 +104,12 @@ impl Ingester {
         request
     }
 
-    /// The entries that were sent since this was asked last.
+    /// Returns the entries sent since the last call.
     fn sent(&mut self) -> Vec<Sent> {
         std::mem::take(&mut self.sent)
     }
 
-    /// The one entry that was sent since then.
+    /// Like `sent`, but expects exactly one entry.
     fn entry(&mut self) -> Sent {
         let mut sent = self.sent();
         assert_eq!(sent.len(), 1, "{sent:?}");
@@ -118,7 +120,7 @@ impl Ingester {
         self.handle(Event::Landed { flight, outcome });
     }
 
-    /// The entry was applied, with this outcome for each of its parts.
+    /// Reports that the entry was applied, with `outcome` for each part.
     fn applied(&mut self, entry: &Sent, outcome: Outcome) {
         let verdicts = entry.keys.iter().map(|key| shard::Verdict { key: Key(*key), part: 0, outcome });
         self.lands(entry.flight, AppendOutcome::Applied(verdicts.collect()));
@@ -133,7 +135,7 @@ impl Ingester {
 const STORED: Outcome = Outcome::Stored { first: Offset(0), rows: 1 };
 
 #[test]
-fn small_requests_wait_while_an_entry_is_on_its_way_and_share_the_next() {
+fn small_requests_are_batched_while_an_entry_is_in_flight() {
     let mut ingester = Ingester::new();
     let first = ingester.request(&[SHARD], 10, false);
     let entry = ingester.entry();
@@ -147,7 +149,7 @@ fn small_requests_wait_while_an_entry_is_on_its_way_and_share_the_next() {
 }
 
 #[test]
-fn a_request_is_answered_with_the_last_of_its_parts_and_by_the_first_that_failed() {
+fn a_request_completes_with_its_last_part_and_reports_the_first_failure() {
     let mut ingester = Ingester::new();
     ingester.request(&[SHARD, OTHER], 10, false);
     let sent = ingester.sent();
@@ -160,7 +162,7 @@ fn a_request_is_answered_with_the_last_of_its_parts_and_by_the_first_that_failed
 }
 
 #[test]
-fn what_may_have_failed_goes_again_a_little_later_before_what_came_after_it() {
+fn failed_parts_are_retried_after_a_delay_and_before_newer_parts() {
     for (outcome, wait) in [(AppendOutcome::Unknown, LEADER_POLL), (AppendOutcome::Busy, limits::BUSY_RETRY)] {
         let mut ingester = Ingester::new();
         let first = ingester.request(&[SHARD], 10, false);
@@ -175,7 +177,7 @@ fn what_may_have_failed_goes_again_a_little_later_before_what_came_after_it() {
 }
 
 #[test]
-fn another_leader_is_asked_at_once_and_the_next_a_little_later() {
+fn the_first_leader_redirect_is_immediate_and_the_second_is_delayed() {
     let mut ingester = Ingester::new();
     ingester.request(&[SHARD], 10, false);
     let entry = ingester.entry();
@@ -185,13 +187,13 @@ fn another_leader_is_asked_at_once_and_the_next_a_little_later() {
     assert_eq!((again.to, &again.keys), (TWO, &entry.keys));
     ingester.cluster.leaders.insert(SHARD, ONE);
     ingester.lands(again.flight, AppendOutcome::NotLeader(Some(ONE)));
-    assert_eq!(ingester.sent(), [], "two nodes that point to each other are not asked in circles");
+    assert_eq!(ingester.sent(), [], "two nodes that redirect to each other must not cause a busy loop");
     ingester.passes(LEADER_POLL);
     assert_eq!(ingester.entry().to, ONE);
 }
 
 #[test]
-fn an_entry_is_taken_from_a_deposed_leader_and_its_late_answer_means_nothing() {
+fn an_entry_sent_to_a_deposed_leader_is_resent_and_the_late_response_is_ignored() {
     let mut ingester = Ingester::new();
     ingester.request(&[SHARD], 10, false);
     let entry = ingester.entry();
@@ -209,7 +211,7 @@ fn an_entry_is_taken_from_a_deposed_leader_and_its_late_answer_means_nothing() {
 }
 
 #[test]
-fn without_a_leader_nothing_is_sent_and_the_client_hears_it_soon() {
+fn a_request_fails_fast_without_a_leader_or_a_majority() {
     let mut ingester = Ingester::new();
     ingester.cluster.leaders.remove(&SHARD);
     let lost = ingester.request(&[SHARD], 10, false);
@@ -220,11 +222,11 @@ fn without_a_leader_nothing_is_sent_and_the_client_hears_it_soon() {
     assert!(*request == lost && matches!(landing.verdict, Verdict::Unavailable(_)), "{landing:?}");
     ingester.cluster.leaders.insert(SHARD, ONE);
     ingester.passes(LEADER_POLL);
-    assert_eq!(ingester.sent(), [], "nobody waits for it any more");
+    assert_eq!(ingester.sent(), [], "a failed request must not be sent later");
 }
 
 #[test]
-fn a_majority_without_a_leader_is_waited_for_as_long_as_a_leader_that_says_nothing() {
+fn a_request_waits_for_an_election_until_the_deadline_if_a_majority_is_connected() {
     let mut ingester = Ingester::new();
     ingester.cluster.leaders.remove(&SHARD);
     ingester.cluster.has_majority = true;
@@ -244,7 +246,7 @@ fn a_majority_without_a_leader_is_waited_for_as_long_as_a_leader_that_says_nothi
 }
 
 #[test]
-fn a_leader_that_says_nothing_is_waited_for_until_the_deadline() {
+fn a_request_to_an_unresponsive_leader_times_out_at_the_deadline() {
     let mut ingester = Ingester::new();
     ingester.request(&[SHARD], 10, false);
     ingester.passes(limits::INGEST_DEADLINE - Duration::from_millis(1));
@@ -254,7 +256,7 @@ fn a_leader_that_says_nothing_is_waited_for_until_the_deadline() {
 }
 
 #[test]
-fn streams_beyond_the_bound_are_left_out_only_where_the_client_allows_it_and_every_node_can() {
+fn excess_streams_are_dropped_only_if_the_client_allows_it_and_all_nodes_support_it() {
     for (wanted, can) in [(true, true), (true, false), (false, true)] {
         let mut ingester = Ingester::new();
         ingester.cluster.in_part = can;
@@ -276,7 +278,7 @@ fn streams_beyond_the_bound_are_left_out_only_where_the_client_allows_it_and_eve
 }
 
 #[test]
-fn a_request_that_cannot_be_read_or_has_nothing_to_store_is_answered_at_once() {
+fn a_malformed_or_empty_request_is_answered_immediately() {
     let mut ingester = Ingester::new();
     ingester.request(&[], 0, false);
     assert!(matches!(ingester.answers[0].1.verdict, Verdict::Stored));
