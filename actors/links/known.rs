@@ -1,9 +1,7 @@
-//! Which other nodes there are: those that the configuration or the roll names and those that belong to the cluster, less
-//! those that were removed from it.
+//! The set of peers: configured nodes, nodes learned from peers, and cluster members, minus removed members.
 //!
-//! A node that was removed is never a peer again, since its id is not given out twice. A replica of the metadata group
-//! that starts anew publishes what its snapshot held, so the state may go back for a while: what is known here does not.
-//! It does not know who follows the cluster, nor what runs for a peer.
+//! A removed node never becomes a peer again, because node IDs are not reused. A restarted replica of the metadata group first publishes
+//! the state in its snapshot, so the cluster state can temporarily go backwards. The peer set ignores such older states.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,16 +15,16 @@ use tokio::sync::watch;
 use super::{PeerLinkMessage, PeerReport, PeerState};
 use crate::supervision::Address;
 
-/// One other node.
+/// The handles for one peer.
 pub(super) struct Peer {
-    /// Where its peer-link is reached.
+    /// The mailbox of its peer link actor.
     pub(super) link: Address<PeerLinkMessage>,
-    /// Where that shows how it stands.
+    /// The status that the actor publishes.
     pub(super) report: watch::Sender<PeerReport>,
 }
 
 impl Peer {
-    /// A peer that was not heard yet.
+    /// Creates a peer in the `Connecting` state.
     pub(super) fn new(node: NodeId, address: String, link: Address<PeerLinkMessage>, since: i64) -> Self {
         let report = PeerReport {
             node,
@@ -49,35 +47,34 @@ impl Peer {
     }
 }
 
-/// The other nodes, as far as the metadata group's log was applied.
+/// The peer set, as of the last applied index of the metadata group's Raft log.
 #[derive(Default)]
 pub(crate) struct Known {
     applied: Index,
     pub(super) peers: BTreeMap<NodeId, Peer>,
 }
 
-/// What a newer state of the cluster changed.
+/// The result of updating the peer set.
 #[derive(Debug, Default)]
 pub(super) struct Change {
-    /// Whether any peer is new, gone, or has another address.
+    /// Whether any peer was added, was removed, or changed its address.
     pub(super) any: bool,
-    /// The peers that are gone, and the names of their peer-links.
+    /// The removed peers and the names of their actors.
     pub(super) left: Vec<(NodeId, Arc<str>)>,
 }
 
 impl Known {
-    /// Whether a node is a peer.
     pub(crate) fn has(&self, node: NodeId) -> bool {
         self.peers.contains_key(&node)
     }
 
-    /// Where each peer is dialled, `host:port`.
+    /// Returns each peer's address as `host:port`.
     pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
         self.peers.iter().map(|(node, peer)| (*node, peer.report.borrow().address.clone())).collect()
     }
 
-    /// Makes the peers of `node` those that a state of the cluster and the configuration name; a state older than the
-    /// one before changes nothing. `make` gives a new peer of that address its place.
+    /// Updates the peers of `node` from `cluster` and the configuration. Ignores a cluster state older than the last one seen. `make`
+    /// creates the entry for a new peer.
     pub(super) fn follow(
         &mut self,
         node: NodeId,
@@ -118,8 +115,8 @@ impl Known {
     }
 }
 
-/// The peers of `node` and where they are. What the cluster says of a node counts more than the configuration, also
-/// where there are more than a cluster may have.
+/// Returns the peers that `node` should have, with their addresses. Cluster membership takes precedence over the configuration, both for
+/// addresses and when the total exceeds the maximum cluster size.
 fn wanted(node: NodeId, configured: &BTreeMap<NodeId, String>, cluster: &Cluster) -> BTreeMap<NodeId, String> {
     let members = cluster.members();
     let belongs = |state| match state {
@@ -156,9 +153,9 @@ mod tests {
     }
 
     #[test]
-    fn peers_are_the_configured_and_the_members_without_the_removed_and_the_node_itself() {
+    fn peers_are_configured_nodes_and_members_except_removed_nodes_and_self() {
         let links = links(&[2, 3]);
-        assert_eq!(addresses(&links), ["2 at configured:2", "3 at configured:3"], "before there is a cluster");
+        assert_eq!(addresses(&links), ["2 at configured:2", "3 at configured:3"], "before the cluster is formed");
         let board = watch::Sender::new(Arc::new(formed(NodeId(1))));
         for node in [3, 4] {
             agree(&board, &admit(NodeId(node), &format!("member:{node}")));
@@ -166,7 +163,7 @@ mod tests {
         agree(&board, &Command::DrainNode { node: NodeId(4) });
         assert!(links.follow(&board.borrow(), 0).any);
         assert_eq!(addresses(&links), ["2 at configured:2", "3 at member:3", "4 at member:4"]);
-        assert!(!links.follow(&board.borrow(), 0).any, "nothing is new");
+        assert!(!links.follow(&board.borrow(), 0).any, "nothing changed");
         for node in [3, 4] {
             agree(&board, &Command::RemoveNode { node: NodeId(node) });
         }
@@ -176,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_talks_to_those_on_the_roll_though_nobody_configured_them() {
+    fn joining_node_adds_discovered_members_that_are_not_configured() {
         let links = links(&[2]);
         let mut heard = links.heard();
         links.hear_of([(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into());
@@ -184,16 +181,16 @@ mod tests {
         assert_eq!(addresses(&links), ["2 at configured:2", "4 at roll:4"]);
         heard.mark_unchanged();
         links.hear_of([(2, "roll:2"), (4, "roll:4"), (1, "roll:1")].map(|(n, at)| (NodeId(n), at.to_owned())).into());
-        assert!(!heard.has_changed().unwrap(), "nothing is new");
+        assert!(!heard.has_changed().unwrap(), "nothing changed");
         let board = watch::Sender::new(Arc::new(formed(NodeId(1))));
         agree(&board, &admit(NodeId(4), "member:4"));
         agree(&board, &Command::RemoveNode { node: NodeId(4) });
         links.follow(&board.borrow(), 0);
-        assert_eq!(addresses(&links), ["2 at configured:2"], "the cluster knows better");
+        assert_eq!(addresses(&links), ["2 at configured:2"], "cluster membership takes precedence");
     }
 
     #[test]
-    fn a_state_that_went_back_brings_nobody_back_and_loses_nobody() {
+    fn older_cluster_state_does_not_change_the_peer_set() {
         let links = links(&[2]);
         let board = watch::Sender::new(Arc::new(formed(NodeId(1))));
         let old = Arc::clone(&board.borrow());
@@ -209,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_never_more_peers_than_a_cluster_may_have_and_members_come_first() {
+    fn peer_count_is_limited_to_the_cluster_size_and_members_take_precedence() {
         let configured: Vec<u64> = (2..=NODES_MAX as u64).collect();
         let links = links(&configured);
         assert_eq!(links.peers().len(), NODES_MAX - 1);
@@ -218,6 +215,6 @@ mod tests {
         agree(&board, &Command::AddNode { node, store: StoreId(9), address: "late".to_owned(), zone: String::new() });
         links.follow(&board.borrow(), 0);
         assert_eq!(links.peers().len(), NODES_MAX - 1);
-        assert!(links.watch(node).is_some(), "a member has its place");
+        assert!(links.watch(node).is_some(), "a member is always a peer");
     }
 }

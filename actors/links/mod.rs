@@ -1,9 +1,8 @@
-//! How the rest of a node talks to the other nodes: one `peer-link` for each under the supervisor `links`, which follows
-//! who belongs to the cluster.
+//! Messaging between nodes: one `peer-link` actor per peer, under the `links` supervisor, which tracks cluster membership.
 //!
-//! [`Links`] is the handle everybody holds; it outlives restarts of a peer-link and of the supervisor. [`Inbound`] is
-//! what the rest of the node does with what arrives. What a link promises is said in `millpond::link`; this room adds
-//! the mailboxes, the clock and the reply ports. It knows neither what travels nor how.
+//! [`Links`] is the shared handle for sending. It stays valid across restarts of a peer link or the supervisor. [`Inbound`] handles
+//! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
+//! It is independent of the message contents and the transport.
 
 mod known;
 mod peer_link;
@@ -37,117 +36,114 @@ pub use supervisor::{LinksActor, LinksArguments, LinksMessage};
 use crate::env::{Env, Frame};
 use crate::supervision::{Address, ChildSpec, TreeHandle};
 
-/// The name of the supervisor in the tree.
+/// The supervisor's name in the supervision tree.
 pub const SUPERVISOR: &str = "links";
 
-/// What the rest of the node does with what arrives. Nothing here may block or wait.
+/// Handles traffic and events from peers. Implementations must not block.
 pub trait Inbound: Send + Sync + 'static {
-    /// Raft messages of a peer, each for its group, in the order they were sent.
+    /// Handles a batch of Raft messages, each tagged with its shard, in the order they were sent.
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>);
 
-    /// A peer calls. Dropping `answer` tells it that nobody answered.
+    /// Handles an RPC request. Dropping `answer` responds with [`FaultCode::Unanswered`].
     fn call(&self, from: NodeId, method: Method, body: Bytes, answer: Answer);
 
-    /// Decides whether a peer, by what it says about itself, is one to talk to.
+    /// Validates a peer's handshake payload.
     ///
     /// # Errors
-    /// Why not; both ends show it, and the peer is asked again.
+    /// The reason for rejecting the peer. Both nodes report it, and the handshake is retried.
     fn hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String>;
 
-    /// What this node says about itself. Asked once a second, and when there is news; a change is told at once.
+    /// Returns this node's handshake payload. Polled once a second and after each [`Self::news`] notification. A changed payload is sent to
+    /// the peer immediately.
     fn our_hello(&self) -> Bytes;
 
-    /// Changes whenever this node has something to say about itself that cannot wait for a second.
+    /// Returns a channel that signals when the handshake payload should be sent before the next regular poll.
     fn news(&self) -> watch::Receiver<u64>;
 
-    /// A link stands otherwise than before.
+    /// Called when the state of the link to `peer` changes.
     fn changed(&self, peer: NodeId, state: PeerState);
 
-    /// A peer's process is another than before.
+    /// Called when the peer's process has restarted.
     fn restarted(&self, peer: NodeId, boot: Boot);
 
-    /// A peer may lead nothing any more.
+    /// Called in the first stage of failure detection: the peer may no longer be the leader of any shard.
     fn doubted(&self, peer: NodeId);
 }
 
-/// How a link stands.
+/// The state of the link to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PeerState {
-    /// No connection yet, or the hellos are under way.
+    /// Not connected yet, or the handshake is in progress.
     Connecting,
     /// Both nodes accepted each other.
     Connected,
-    /// Silent for too long, or gone.
+    /// Presumed down: the peer has been silent for too long, or its address refuses connections.
     Suspected,
-    /// One of the two nodes does not accept the other.
+    /// One node rejected the other's handshake, for this reason.
     Refused(String),
-    /// The link has ended: this node stops, or the other was removed from the cluster.
+    /// This node is shutting down, or the peer was removed from the cluster.
     Closed,
 }
 
-/// What there is to see of one peer.
+/// The status and counters of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PeerReport {
-    /// Which node.
     pub node: NodeId,
-    /// Where it is dialled.
+    /// The address used to connect to the peer.
     pub address: String,
-    /// How the link stands.
     pub state: PeerState,
-    /// Since when, in nanoseconds since the Unix epoch.
+    /// When `state` last changed, in nanoseconds since the Unix epoch.
     pub since: i64,
-    /// What the last attempt to connect ended with; none once one succeeded.
+    /// The error of the last connection attempt. `None` after a successful one.
     pub connection: Option<String>,
-    /// The life of its process, once heard.
+    /// The boot number of the peer's process, once known.
     pub boot: Option<Boot>,
-    /// Bulk bytes on their way.
+    /// Bytes of bulk data in flight, counted against the flow control credit.
     pub credit_outstanding: u64,
-    /// Bytes that wait for credit.
+    /// Bytes queued until flow control credit is available.
     pub queued_bytes: usize,
-    /// Calls that wait for its answer.
+    /// RPCs awaiting a response from the peer.
     pub calls_waiting: usize,
-    /// The last measured round trip of a heartbeat, in microseconds.
+    /// The latest heartbeat round-trip time, in microseconds.
     pub round_trip_micros: Option<u64>,
-    /// Frames and bytes both ways.
+    /// Frames sent and received.
     pub frames: [u64; 2],
-    /// Payload bytes both ways.
+    /// Payload bytes sent and received.
     pub bytes: [u64; 2],
-    /// Raft messages dropped for want of room or of a peer.
+    /// Raft messages dropped because the queue was full or the peer was unreachable.
     pub dropped: u64,
-    /// Frames that were not taken.
+    /// Incoming frames that were rejected.
     pub rejected: u64,
-    /// Bytes lost on the way here.
+    /// Bytes that the peer sent but this node never received.
     pub lost_bytes: u64,
 }
 
-/// Why a call has no result.
+/// An error from an RPC to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// The request never left this node.
+    /// The request was not sent.
     #[error("node {0} is not reachable")]
     Unreachable(NodeId),
-    /// Too many requests to that node wait; this one never left.
-    #[error("too many requests to node {0} wait")]
+    /// Too many requests to the node are pending. This one was not sent.
+    #[error("too many pending requests to node {0}")]
     Overloaded(NodeId),
-    /// The request is longer than a message may be.
-    #[error("the request to node {0} is too long")]
+    /// The request exceeds the maximum message size.
+    #[error("the request to node {0} is too large")]
     TooLarge(NodeId),
-    /// No answer came in time, or the link broke first: whether it was carried out is not known.
+    /// The call timed out or the link failed. The request may or may not have been executed.
     #[error("node {0} did not answer in time")]
     Timeout(NodeId),
-    /// The node answered that it could or would not.
+    /// The node responded with an error.
     #[error("node {node} answered with fault {code:?}", code = fault.code)]
     Fault {
-        /// Which node.
         node: NodeId,
-        /// What it said.
         fault: Fault,
     },
 }
 
 impl CallError {
-    /// Whether nothing of the request can have been carried out.
+    /// Returns true if the request was definitely not executed.
     #[must_use]
     pub const fn is_certainly_unsent(&self) -> bool {
         match self {
@@ -157,7 +153,6 @@ impl CallError {
         }
     }
 
-    /// What the caller can do.
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {
@@ -167,7 +162,7 @@ impl CallError {
     }
 }
 
-/// The answer owed to a peer that called. Dropped, it says that nobody answered.
+/// Sends the response to a peer's RPC. If dropped unused, it responds with [`FaultCode::Unanswered`].
 pub struct Answer {
     to: Address<PeerLinkMessage>,
     life: Life,
@@ -180,14 +175,13 @@ impl Answer {
         Self { to, life, call, sent: false }
     }
 
-    /// Answers with a result, or with why there is none.
     pub fn send(mut self, outcome: Result<Bytes, Fault>) {
         self.tell(outcome);
     }
 
     fn tell(&mut self, outcome: Result<Bytes, Fault>) {
         if !std::mem::replace(&mut self.sent, true) {
-            // A link that is down has no call to answer: its caller heard when the link broke.
+            // If the link is down, the caller's RPC has already failed.
             let _ = self.to.cast(PeerLinkMessage::Answer { life: self.life, call: self.call, outcome });
         }
     }
@@ -208,18 +202,18 @@ impl Drop for Answer {
 struct Shared {
     node: NodeId,
     tree: TreeHandle,
-    /// What the configuration names; written by nobody.
+    /// Peer addresses from the configuration. Immutable.
     configured: BTreeMap<NodeId, String>,
-    /// What peers say of further nodes; of a node that joins it may be all that it knows of who leads.
+    /// Addresses of further nodes, learned from peers. For a joining node, this may be the only way to find the leader.
     heard: watch::Sender<BTreeMap<NodeId, String>>,
-    /// Written when a node comes or goes; read, and not held, whenever something is sent.
+    /// Written when a peer is added or removed. Borrowed briefly on every send.
     known: watch::Sender<Known>,
-    /// Where another process of this node runs, once a peer has said so.
+    /// The address of a duplicate process with this node's ID, if a peer has reported one.
     twin: watch::Sender<Option<String>>,
     strays: AtomicU64,
 }
 
-/// The other nodes. Cheap to clone.
+/// A handle for sending to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Links {
     shared: Arc<Shared>,
@@ -232,10 +226,10 @@ impl fmt::Debug for Links {
 }
 
 impl Links {
-    /// The links of `node`, as long as nothing is known of the cluster: to the peers of its configuration with their
-    /// addresses. `now` is when they were made. Nothing runs before [`LinksActor`] does.
+    /// Creates links from `node` to its configured `peers`, before the cluster state is known. `now` is the creation time. No actor runs
+    /// until [`LinksActor`] starts.
     pub fn new(node: NodeId, tree: &TreeHandle, peers: &[(NodeId, String)], now: i64) -> Self {
-        assert!(peers.iter().all(|(peer, _)| *peer != node), "a node has no link to itself");
+        assert!(peers.iter().all(|(peer, _)| *peer != node), "a node cannot be its own peer");
         let configured = peers.iter().cloned().collect();
         let (known, strays) = (watch::Sender::new(Known::default()), AtomicU64::new(0));
         let (tree, heard, twin) = (tree.clone(), watch::Sender::default(), watch::Sender::default());
@@ -244,8 +238,8 @@ impl Links {
         links
     }
 
-    /// Makes the peers those that the configuration and a state of the cluster name. Those that are gone have left the
-    /// tree; whoever supervises their peer-links stops them.
+    /// Updates the peer set from the configuration and `cluster`. Removed peers are dropped from the supervision tree, but the supervisor
+    /// must stop their actors.
     fn follow(&self, cluster: &Cluster, now: i64) -> Change {
         let Shared { node, tree, configured, heard, known, .. } = &*self.shared;
         let mut named = heard.borrow().clone();
@@ -265,8 +259,7 @@ impl Links {
         change
     }
 
-    /// The roll of the cluster names these nodes, as peers have shown it. They count as if they were configured, in the place
-    /// of those of the roll before.
+    /// Sets the cluster members learned from peers, replacing the previous list. They are treated like configured peers.
     pub fn hear_of(&self, nodes: BTreeMap<NodeId, String>) {
         self.shared.heard.send_if_modified(|heard| {
             let news = *heard != nodes;
@@ -275,28 +268,27 @@ impl Links {
         });
     }
 
-    /// Follows what is heard of further nodes.
+    /// Subscribes to the addresses set by [`Self::hear_of`].
     pub(crate) fn heard(&self) -> watch::Receiver<BTreeMap<NodeId, String>> {
         self.shared.heard.subscribe()
     }
 
-    /// Whether a state of the cluster makes a peer one no more.
+    /// Returns true if `cluster` has removed one of the current peers.
     fn loses(&self, cluster: &Cluster) -> bool {
         let removed = |state| state == MemberState::Removed;
         cluster.members().iter().any(|(node, member)| removed(member.state) && self.knows(*node))
     }
 
-    /// Follows who the peers are.
+    /// Subscribes to the peer set.
     pub(crate) fn known(&self) -> watch::Receiver<Known> {
         self.shared.known.subscribe()
     }
 
-    /// Whether a node is a peer.
     pub(crate) fn knows(&self, node: NodeId) -> bool {
         self.shared.known.borrow().has(node)
     }
 
-    /// The peer-links, children of the supervisor `links`.
+    /// Returns a child spec for each peer link, for the `links` supervisor.
     pub fn specs(&self, env: &Env, inbound: &Arc<dyn Inbound>) -> Vec<ChildSpec> {
         let spec = |(&node, peer): (&NodeId, &Peer)| {
             let (env, inbound, report) = (env.clone(), Arc::clone(inbound), peer.report.clone());
@@ -313,21 +305,21 @@ impl Links {
         self.shared.known.borrow().peers.iter().map(spec).collect()
     }
 
-    /// Puts a message into the mailbox of a peer-link; whether there was one to take it.
+    /// Sends a message to a peer link's mailbox. Returns false if that actor is not running.
     fn cast(&self, peer: NodeId, message: PeerLinkMessage) -> bool {
         self.shared.known.borrow().peers.get(&peer).is_some_and(|peer| peer.link.cast(message).is_ok())
     }
 
-    /// Sends a Raft message, soon and together with others. It may be lost in silence, as Raft expects.
+    /// Queues a Raft message to be sent in the next batch. Delivery is not guaranteed, which Raft tolerates.
     pub fn raft(&self, to: NodeId, shard: ShardId, message: Bytes, control: bool) {
-        // A peer-link that restarts loses messages as a network does.
+        // Messages are lost while the peer link restarts, as they can be on any network.
         let _ = self.cast(to, PeerLinkMessage::Raft { shard, message, control });
     }
 
-    /// Asks a peer and waits for its answer, at most for `deadline`.
+    /// Sends an RPC to a peer and waits up to `deadline` for the response.
     ///
     /// # Errors
-    /// Unreachable and overloaded at once; a timeout where the outcome is not known.
+    /// Fails immediately if the peer is unreachable or overloaded. Returns a timeout if the outcome is unknown.
     pub fn call(
         &self,
         to: NodeId,
@@ -348,80 +340,80 @@ impl Links {
         }
     }
 
-    /// What there is to see of each peer, by node.
+    /// Returns the status of each peer, ordered by node ID.
     pub fn peers(&self) -> Vec<PeerReport> {
         self.shared.known.borrow().peers.values().map(|peer| peer.report.borrow().clone()).collect()
     }
 
-    /// Follows one peer's report, until it is removed; none for a node that is no peer.
+    /// Subscribes to a peer's status until the peer is removed. Returns `None` if the node is not a peer.
     pub fn watch(&self, peer: NodeId) -> Option<watch::Receiver<PeerReport>> {
         self.shared.known.borrow().peers.get(&peer).map(|peer| peer.report.subscribe())
     }
 
-    /// Frames that could not be given to any peer-link: undecodable, for another node, or from none that is a peer.
+    /// Returns the number of frames dropped because they were malformed, addressed to another node, or sent by an unknown node.
     pub fn strays(&self) -> u64 {
         self.shared.strays.load(Ordering::Relaxed)
     }
 
-    /// Takes a frame from the transport.
+    /// Routes a frame from the transport to the sender's peer link.
     pub fn frame(&self, frame: Frame) {
         let taken = Header::decode(&frame.header).and_then(|header| {
             let misaddressed = LinkError::Misaddressed { from: header.from, to: header.to };
             let known = self.shared.known.borrow();
             let peer = known.peers.get(&header.from).filter(|_| header.to == self.shared.node);
             let peer = peer.ok_or(misaddressed)?;
-            // A peer-link that restarts loses frames as a network does.
+            // Frames are lost while the peer link restarts, as they can be on any network.
             let _ = peer.link.cast(PeerLinkMessage::Frame { header: Box::new(header), payload: frame.payload });
             Ok(())
         });
         if let Err(error) = taken {
             let strays = self.shared.strays.fetch_add(1, Ordering::Relaxed) + 1;
             if strays.is_power_of_two() {
-                tracing::warn!(%error, strays, "frames of other nodes are dropped");
+                tracing::warn!(%error, strays, "dropping malformed or misaddressed frames from other nodes");
             }
         }
     }
 
-    /// Whether a peer is connected, and accepted as the node that it says it is.
+    /// Returns true if the peer is connected and its handshake was accepted.
     pub fn accepts(&self, peer: NodeId) -> bool {
         let known = self.shared.known.borrow();
         known.peers.get(&peer).is_some_and(|peer| peer.report.borrow().state == PeerState::Connected)
     }
 
-    /// Asks a peer for a sign of life, and says which life gave it. Never, where the peer is silent.
+    /// Sends a liveness probe. The receiver yields the boot number of the process that responds, and stays pending if none does.
     pub fn probe(&self, peer: NodeId) -> oneshot::Receiver<Boot> {
         let (reply, sign) = oneshot::channel();
-        // Dropped where no peer-link runs, the reply says so.
+        // If the peer link is not running, `reply` is dropped and the receiver gets an error.
         let _ = self.cast(peer, PeerLinkMessage::Probe(reply));
         sign
     }
 
-    /// A peer is connected to another process of this node, which runs at this address.
+    /// Records that a peer is connected to a duplicate process with this node's ID, running at `address`.
     pub fn has_twin(&self, address: String) {
         self.shared.twin.send_replace(Some(address));
     }
 
-    /// Follows where another process of this node runs.
+    /// Subscribes to the address set by [`Self::has_twin`].
     pub(crate) fn twin(&self) -> watch::Receiver<Option<String>> {
         self.shared.twin.subscribe()
     }
 
-    /// The transport has a fresh connection to a peer.
+    /// Called by the transport when it has a new connection to a peer.
     pub fn opened(&self, peer: NodeId) {
         if let Some(peer) = self.shared.known.borrow().peers.get(&peer) {
             peer.report.send_modify(|report| report.connection = None);
-            // A peer-link that starts greets its peer by itself.
+            // Safe to lose: a peer link sends a handshake when it starts.
             let _ = peer.link.cast(PeerLinkMessage::Opened);
         }
     }
 
-    /// The transport has no connection to a peer, and its address refuses a new one.
+    /// Called by the transport when it has no connection to a peer and the peer's address refuses new ones.
     pub fn gone(&self, peer: NodeId) {
-        // A peer-link that starts has not heard of its peer.
+        // Safe to lose: a peer link starts out disconnected.
         let _ = self.cast(peer, PeerLinkMessage::Gone);
     }
 
-    /// The transport could not connect to a peer, and why.
+    /// Called by the transport to record why connecting to a peer failed.
     pub fn unconnected(&self, peer: NodeId, why: &str) {
         if let Some(peer) = self.shared.known.borrow().peers.get(&peer) {
             peer.report.send_if_modified(|report| {

@@ -1,8 +1,8 @@
-//! `peer-link-N`: runs one end of the link to node N.
+//! The `peer-link-N` actor, which runs this node's end of the link to node N.
 //!
-//! Parent: `links`. It receives what this node sends to N, frames of N from the transport, and its own ticks; it sends
-//! frames through `env.peers`, hands what arrives to `Inbound` and answers callers. A restart, like its end when N leaves
-//! the cluster, loses what was queued and fails the calls that waited; to the peer it is a new life of the link.
+//! Parent: `links`. It receives outgoing messages for N, incoming frames from the transport, and timer ticks. It sends frames through
+//! `env.peers`, passes incoming messages to `Inbound`, and delivers RPC responses. If it restarts, or stops because N left the cluster,
+//! queued messages are lost and pending RPCs fail. The peer sees a restart as a new incarnation of the link.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,112 +19,100 @@ use super::{Answer, CallError, Inbound, PeerReport, PeerState};
 use crate::env::{Env, Frame};
 use crate::supervision::{Actor, ActorError, EventKind, Own};
 
-/// Ticks between two looks at what this node says about itself.
+/// The number of ticks between polls of this node's handshake payload.
 const HELLO_TICKS: u64 = 4;
 
-/// What a peer-link does.
+/// A message to a peer link actor.
 pub enum PeerLinkMessage {
-    /// Time has passed.
+    /// The periodic heartbeat timer fired.
     Tick,
-    /// Send what is queued.
+    /// Sends the queued messages.
     Flush,
-    /// The transport has a fresh connection.
+    /// The transport has a new connection.
     Opened,
     /// The peer's address refuses connections.
     Gone,
-    /// This node has something to say about itself.
+    /// This node's handshake payload may have changed.
     News,
-    /// Say it.
+    /// Sends the handshake payload, after a short delay that batches changes.
     Tell,
-    /// A frame came.
+    /// A frame arrived from the peer.
     Frame {
-        /// Its header.
         header: Box<Header>,
-        /// Its payload.
         payload: Bytes,
     },
-    /// Send a Raft message.
+    /// Sends a Raft message.
     Raft {
-        /// Its group.
         shard: ShardId,
-        /// Its bytes.
         message: Bytes,
-        /// Whether it travels ahead of bulk.
+        /// Whether it is a control message, which is sent ahead of bulk data.
         control: bool,
     },
-    /// Call the peer.
+    /// Sends an RPC to the peer.
     Call {
-        /// What is asked.
         method: Method,
-        /// With what.
         body: Bytes,
-        /// How long the caller waits.
+        /// How long the caller waits for the response.
         deadline: Duration,
-        /// Where the answer goes.
         reply: oneshot::Sender<Result<Bytes, CallError>>,
     },
-    /// Ask the peer for a sign of life, and say whose it was.
+    /// Sends a liveness probe, and replies with the boot number of the process that responds.
     Probe(oneshot::Sender<Boot>),
-    /// The outcome of a call that the peer made.
+    /// The response to an RPC from the peer.
     Answer {
-        /// The peer's life when it called.
+        /// The peer's incarnation at the time of the request.
         life: Life,
-        /// Its number.
+        /// The request ID.
         call: u64,
-        /// The outcome.
         outcome: Result<Bytes, Fault>,
     },
-    /// What the node thinks of the peer's hello.
+    /// The result of validating the peer's handshake.
     Judged {
-        /// The life that was judged.
+        /// The peer incarnation that sent the handshake.
         life: Life,
-        /// Accepted, or why not.
+        /// `Err` holds the reason for a rejection.
         verdict: Result<(), String>,
     },
 }
 
-/// Runs one end of a link.
+/// The actor that runs one end of a link.
 #[derive(Debug)]
 pub struct PeerLinkActor;
 
-/// What a peer-link starts from.
 pub struct PeerLinkArguments {
-    /// The node at the other end.
     pub peer: NodeId,
-    /// Clock and transport.
     pub env: Env,
-    /// What is done with what arrives.
     pub inbound: Arc<dyn Inbound>,
-    /// Where it shows how it stands.
+    /// Publishes the link's status.
     pub report: watch::Sender<PeerReport>,
 }
 
-/// Whether a flush is under way to the own mailbox.
+/// Whether a `Flush` message is scheduled for this actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flush {
     None,
-    /// Behind what waits in the mailbox.
+    /// Already in the mailbox.
     Queued,
-    /// After the linger.
+    /// Will be sent after the linger delay.
     Later,
 }
 
-/// One life of a peer-link.
+/// The state of a peer link actor. Lost on restart.
 pub struct PeerLinkState {
     arguments: PeerLinkArguments,
     link: Link,
     effects: Vec<Effect>,
-    /// Whether something waited for credit after the last step.
+    /// Whether data was waiting for flow control credit after the last step.
     starved: bool,
     started: Instant,
     flush: Flush,
     flushed: Instant,
-    /// Whether news will be told in a moment.
+    /// Whether a `Tell` message is scheduled.
     telling: bool,
     ticks: u64,
     calls: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
-    /// Who waits for a sign of life, and since when.
+    /// Pending liveness probes and their send times.
     probes: Vec<(Duration, oneshot::Sender<Boot>)>,
 }
 
@@ -161,7 +149,7 @@ impl Actor for PeerLinkActor {
         myself.cast_every(LINK_HEARTBEAT, || PeerLinkMessage::Tick);
         let (watcher, mut news) = (myself.clone(), state.arguments.inbound.news());
         tokio::spawn(async move {
-            // Ends with this life of the actor, or with the node.
+            // Exits when this incarnation of the actor or the node stops.
             while news.changed().await.is_ok() && watcher.cast(PeerLinkMessage::News).is_ok() {}
         });
         Ok(state)
@@ -239,9 +227,9 @@ impl PeerLinkState {
         self.show(None);
     }
 
-    /// Steps the link once and carries out what it asks.
+    /// Feeds one event to the link and executes the resulting effects.
     fn advance(&mut self, myself: &Own<PeerLinkMessage>, event: Event) {
-        assert!(self.effects.is_empty(), "effects are carried out before the next step");
+        assert!(self.effects.is_empty(), "effects must be executed before the next step");
         let mut effects = std::mem::take(&mut self.effects);
         self.link.step(self.started.elapsed(), event, &mut effects);
         for effect in effects.drain(..) {
@@ -250,7 +238,7 @@ impl PeerLinkState {
         self.effects = effects;
         let starved = self.link.is_starved();
         if starved && !self.starved {
-            tracing::debug!(name: "credit_exhausted", peer = %self.arguments.peer, queued = self.link.queued(), "bulk waits for credit");
+            tracing::debug!(name: "credit_exhausted", peer = %self.arguments.peer, queued = self.link.queued(), "bulk data is waiting for flow control credit");
         }
         self.starved = starved;
     }
@@ -262,7 +250,7 @@ impl PeerLinkState {
             Effect::Send { header, payload } => env.peers.send(peer, Frame { header, payload }),
             Effect::Judge { life, hello } => {
                 let verdict = inbound.hello(peer, hello);
-                // Refused only when this life ends, and the verdict with it.
+                // Fails only if this incarnation is stopping, when the result is no longer needed.
                 let _ = myself.cast(PeerLinkMessage::Judged { life, verdict });
             }
             Effect::Raft(batch) => inbound.raft(peer, batch),
@@ -271,13 +259,13 @@ impl PeerLinkState {
             }
             Effect::Answered { call, outcome } => {
                 if let Some(reply) = self.waiting.remove(&call) {
-                    // A caller that gave up does not listen any more.
+                    // The caller may have stopped waiting.
                     let _ = reply.send(outcome.map_err(|failure| call_error(peer, failure)));
                 }
             }
             Effect::Changed(state) => {
                 let state = peer_state(state);
-                tracing::info!(%peer, ?state, "link changed");
+                tracing::info!(%peer, ?state, "peer link state changed");
                 myself.detail("link", format_args!("{state:?}"));
                 if state == PeerState::Connected {
                     myself.note(EventKind::PeerConnected, &format!("node {peer} is connected"));
@@ -289,7 +277,7 @@ impl PeerLinkState {
             }
             Effect::Restarted(boot) => {
                 tracing::info!(%peer, %boot, "peer restarted");
-                myself.note(EventKind::PeerRestarted, &format!("node {peer} runs as a new process"));
+                myself.note(EventKind::PeerRestarted, &format!("node {peer} restarted"));
                 inbound.restarted(peer, boot);
             }
             Effect::Doubted => inbound.doubted(peer),
@@ -304,14 +292,15 @@ impl PeerLinkState {
             return;
         }
         let Some((life, answered)) = self.link.sign_of_life() else { return };
-        // The peer echoes whole microseconds.
+        // The peer echoes the send time truncated to microseconds.
         for (_, reply) in self.probes.extract_if(.., |(asked, _)| asked.as_micros() <= answered.as_micros()) {
-            // Who no longer waits has let the other one in.
+            // The receiver may have stopped waiting and accepted the new connection.
             let _ = reply.send(life.boot);
         }
     }
 
-    /// At the end of a burst of messages, and never sooner than the linger after the last flush, unless a frame is full.
+    /// Schedules a flush behind the messages already in the mailbox. Flushes are at least the linger delay apart, unless a full frame is
+    /// queued.
     fn schedule_flush(&mut self, myself: &Own<PeerLinkMessage>) {
         let queued = self.link.queued();
         if queued == 0 || self.flush == Flush::Queued || *self.link.state() != State::Connected {
@@ -320,7 +309,7 @@ impl PeerLinkState {
         let rested = self.flushed.elapsed();
         if rested >= LINK_LINGER || (queued >= FRAME_BYTES_MAX && !self.link.is_starved()) {
             self.flush = Flush::Queued;
-            // Refused only when this life ends, and its queue with it.
+            // Fails only if this incarnation is stopping, which discards the queue anyway.
             let _ = myself.cast(PeerLinkMessage::Flush);
         } else if self.flush == Flush::None {
             self.flush = Flush::Later;
@@ -356,7 +345,7 @@ fn peer_state(state: State) -> PeerState {
         State::Connected => PeerState::Connected,
         State::Suspected => PeerState::Suspected,
         State::Refused { by_us: true, reason } => PeerState::Refused(reason),
-        State::Refused { by_us: false, reason } => PeerState::Refused(format!("it refuses this node: {reason}")),
+        State::Refused { by_us: false, reason } => PeerState::Refused(format!("the peer rejects this node: {reason}")),
     }
 }
 

@@ -1,8 +1,8 @@
-//! `links`: supervises one `peer-link-N` for each other node that this one knows, and the transport.
+//! The `links` actor, which supervises the transport and one `peer-link-N` actor per peer.
 //!
-//! Parent: `node`. It follows the state of the metadata group on the board: a node that is new gets its peer-link, one
-//! that was removed loses it a moment later, in which the hellos tell it so, and whatever watches [`Links`] hears of both. A
-//! restart starts all of them anew, for the peers that there are by then.
+//! Parent: `node`. It watches the metadata group's state and starts a peer link for each new node. The link to a removed node is stopped
+//! after a short grace period, so that the handshake can inform that node of its removal. Subscribers of [`Links`] see both changes. A
+//! restart recreates all children for the current peers.
 
 use std::sync::Arc;
 
@@ -14,41 +14,35 @@ use super::{Inbound, Links, PeerState};
 use crate::env::Env;
 use crate::supervision::{Actor, ActorError, ChildSpec, Children, Own};
 
-/// What the supervisor of all links is told.
+/// A message to the `links` supervisor.
 #[derive(Debug)]
 pub enum LinksMessage {
-    /// The metadata group applied something: see who the peers are.
+    /// The cluster state or the discovered addresses changed, so the peer set must be updated.
     ClusterChanged,
-    /// Whoever was removed had time to hear of it.
+    /// The grace period for removed nodes has elapsed.
     Farewell,
 }
 
-/// Supervises the links of a node.
 #[derive(Debug)]
 pub struct LinksActor;
 
-/// What the supervisor of all links starts from.
 pub struct LinksArguments {
-    /// The links.
     pub links: Links,
-    /// Clock and transport, for the peer-links.
     pub env: Env,
-    /// What is done with what arrives.
     pub inbound: Arc<dyn Inbound>,
     /// The state of the metadata group, as last applied on this node.
     pub cluster: watch::Receiver<Arc<Cluster>>,
-    /// What carries frames, in the order of its start; nothing where something else does.
+    /// The transport's actors, in start order. Empty if frames are delivered by other means.
     pub transport: Vec<ChildSpec>,
 }
 
-/// The state of the supervisor.
 pub struct LinksState {
     links: Links,
     env: Env,
     inbound: Arc<dyn Inbound>,
     cluster: watch::Receiver<Arc<Cluster>>,
     myself: Own<LinksMessage>,
-    /// Whether a farewell is awaited. Who is new waits with it.
+    /// Whether the grace period for a removed node is running. New peers are also added only after it ends.
     parting: bool,
     children: Children,
 }
@@ -63,13 +57,13 @@ impl Actor for LinksActor {
         let (watcher, mut changes, mut heard) = (myself.clone(), cluster.clone(), links.heard());
         let (children, myself) = (Children::new(myself), myself.clone());
         let mut state = LinksState { links, env, inbound, cluster, myself, parting: false, children };
-        // A life before this one may have missed that a node was removed.
+        // The previous incarnation may have missed a node's removal.
         state.follow();
         for spec in state.links.specs(&state.env, &state.inbound).into_iter().chain(transport) {
             state.children.start(spec).await?;
         }
         tokio::spawn(async move {
-            // Ends with this life of the actor, or with the board.
+            // Exits when this incarnation of the actor stops or the cluster state channel closes.
             loop {
                 let changed = tokio::select! {
                     biased;
@@ -114,14 +108,14 @@ impl Actor for LinksActor {
 }
 
 impl LinksState {
-    /// Brings the peers up to date and parts with those that are gone; whether anything changed.
+    /// Updates the peer set and stops the links to removed peers. Returns true if anything changed.
     fn follow(&mut self) -> bool {
         let cluster = Arc::clone(&self.cluster.borrow());
         let change = self.links.follow(&cluster, self.env.clock.now());
         for (node, name) in &change.left {
-            tracing::info!(%node, "a node is no peer any more");
+            tracing::info!(%node, "removed a peer");
             self.children.remove(name, "the node was removed from the cluster");
-            // A peer-link that waits for its restart cannot say so itself.
+            // A peer link that is waiting to restart cannot report this itself.
             self.inbound.changed(*node, PeerState::Closed);
         }
         change.any

@@ -1,4 +1,4 @@
-//! Peer-links of a few nodes in one process, over a network in memory and in paused time.
+//! Tests of peer links between nodes in one process, with an in-memory network and paused time.
 
 use std::io;
 use std::sync::{Mutex, PoisonError, Weak};
@@ -15,7 +15,7 @@ use crate::env::{Blocking, End, Halt, Lane, PeerLink, Random};
 use crate::supervision::{ActorRecord, Restart, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
 use crate::tree::ActorState;
 
-/// The state of a cluster that a node formed with itself alone.
+/// Returns the state of a single-node cluster.
 pub(crate) fn formed(node: NodeId) -> Cluster {
     let store = StoreId(node.0.into());
     let members = BTreeMap::from([(node, Member::new(store, format!("nowhere:{node}"), String::new()))]);
@@ -26,21 +26,21 @@ pub(crate) fn formed(node: NodeId) -> Cluster {
     cluster
 }
 
-/// The command by which a node joins.
+/// Returns the command that adds a node.
 pub(crate) fn admit(node: NodeId, address: &str) -> Command {
     Command::AddNode { node, store: StoreId(node.0.into()), address: address.to_owned(), zone: String::new() }
 }
 
-/// Applies a command that changes how a node belongs to the cluster, and publishes the outcome.
+/// Applies a membership command and publishes the new cluster state.
 pub(crate) fn agree(board: &watch::Sender<Arc<Cluster>>, command: &Command) {
     board.send_modify(|cluster| {
         let index = Index(cluster.applied().0 + 1);
         let applied = Arc::make_mut(cluster).apply(index, &command.encode()).unwrap();
-        assert!(matches!(applied, Applied::NodeChanged { .. }), "{command:?} became {applied:?}");
+        assert!(matches!(applied, Applied::NodeChanged { .. }), "{command:?} resulted in {applied:?}");
     });
 }
 
-/// The parts of an environment that a link does not touch.
+/// A stub for the parts of the environment that links do not use.
 #[derive(Debug)]
 pub(crate) struct Nothing;
 
@@ -52,7 +52,7 @@ impl Clock for Nothing {
 
 impl Random for Nothing {
     fn draw(&self) -> u64 {
-        unreachable!("a link draws nothing")
+        unreachable!("links do not use randomness")
     }
 }
 
@@ -68,7 +68,7 @@ impl Blocking for Nothing {
 
 impl Halt for Nothing {
     fn halt(&self, _: End, _: &str) {
-        unreachable!("a link never ends the node")
+        unreachable!("links never halt the node")
     }
 }
 
@@ -102,7 +102,7 @@ impl Disk for Nothing {
     }
 }
 
-/// Hands frames straight to the other node's links, unless it is cut.
+/// An in-memory network that delivers frames directly, unless `cut` is set.
 #[derive(Debug, Default)]
 struct Wire {
     ends: Mutex<BTreeMap<NodeId, Weak<Shared>>>,
@@ -128,7 +128,7 @@ impl PeerLink for Wire {
     }
 }
 
-/// Answers appends with their body, refuses status, and lets everything else fall.
+/// A handler that echoes `Append`, fails `Records`, and drops all other requests.
 #[derive(Default)]
 struct Node {
     came: Mutex<Vec<(ShardId, Bytes)>>,
@@ -204,21 +204,21 @@ impl Site {
         self.links.call(NodeId(peer), Method::Append, Bytes::from_static(b"x"), Duration::from_secs(1)).await
     }
 
-    /// Waits until a call is answered.
+    /// Retries a call until it succeeds.
     async fn called(&self, peer: u64) {
         let answer = async {
             while self.call(peer).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(5), answer).await.expect("the link heals");
+        tokio::time::timeout(Duration::from_secs(5), answer).await.expect("the link should recover");
     }
 
-    /// Waits until these are the peers.
+    /// Waits until the peer set equals `peers`.
     async fn peers_are(&self, peers: &[u64]) {
         let mut known = self.links.known();
         let wanted = |known: &Known| known.addresses().keys().map(|node| node.0).eq(peers.iter().copied());
-        tokio::time::timeout(Duration::from_secs(5), known.wait_for(wanted)).await.expect("in time").unwrap();
+        tokio::time::timeout(Duration::from_secs(5), known.wait_for(wanted)).await.expect("timed out waiting for the peer set").unwrap();
     }
 }
 
@@ -270,7 +270,7 @@ async fn pair() -> (Arc<Wire>, Site, Site) {
 async fn reach(end: &Site, peer: u64, state: &PeerState) {
     let mut report = end.links.watch(NodeId(peer)).unwrap();
     let reached = report.wait_for(|report| report.state == *state);
-    tokio::time::timeout(Duration::from_secs(30), reached).await.expect("in time").unwrap();
+    tokio::time::timeout(Duration::from_secs(30), reached).await.expect("timed out waiting for the link state").unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,11 +283,11 @@ async fn a_burst_of_raft_messages_shares_a_frame() {
     }
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_eq!(two.node.came.lock().unwrap().len(), 64);
-    assert!(wire.frames.load(Ordering::Relaxed) - before <= 2, "64 messages took many frames");
+    assert!(wire.frames.load(Ordering::Relaxed) - before <= 2, "64 messages should fit in at most two frames");
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_are_told_at_once_and_a_burst_of_them_together() {
+async fn hello_changes_are_sent_promptly_and_batched() {
     let (_wire, one, _two) = pair().await;
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     let before = one.node.hellos.load(Ordering::Relaxed);
@@ -297,11 +297,11 @@ async fn news_are_told_at_once_and_a_burst_of_them_together() {
     }
     tokio::time::sleep(LINK_NEWS_LINGER * 2).await;
     let told = one.node.hellos.load(Ordering::Relaxed) - before;
-    assert_eq!(told, 1, "asked again within {:?}", LINK_NEWS_LINGER * 2);
+    assert_eq!(told, 1, "the hello should be polled once within {:?}", LINK_NEWS_LINGER * 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_is_answered_refused_or_forgotten() {
+async fn call_returns_a_response_a_fault_or_unanswered() {
     let (_wire, one, _two) = pair().await;
     let call = |method| one.links.call(NodeId(2), method, Bytes::from(vec![7; 600_000]), Duration::from_secs(1));
     assert_eq!(call(Method::Append).await.unwrap().len(), 600_000);
@@ -315,11 +315,11 @@ async fn a_call_is_answered_refused_or_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_fails_calls_at_once_and_comes_back() {
+async fn calls_to_a_suspected_peer_fail_immediately_until_it_reconnects() {
     let (wire, one, _two) = pair().await;
     *wire.cut.lock().unwrap() = true;
     let waiting = one.links.call(NodeId(2), Method::Append, Bytes::new(), Duration::from_secs(60));
-    assert_eq!(waiting.await, Err(CallError::Timeout(NodeId(2))), "it left, and nobody knows");
+    assert_eq!(waiting.await, Err(CallError::Timeout(NodeId(2))), "the request was sent, so its outcome is unknown");
     reach(&one, 2, &PeerState::Suspected).await;
     assert!(wire.reconnects.load(Ordering::Relaxed) > 0);
     let started = tokio::time::Instant::now();
@@ -340,7 +340,7 @@ async fn a_peer_link_that_panics_is_replaced_under_the_same_handle() {
         }
     })
     .await
-    .expect("it falls");
+    .expect("the peer link should restart");
     one.called(2).await;
     two.links.raft(NodeId(1), ShardId(1), Bytes::from_static(b"after"), true);
     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -348,19 +348,19 @@ async fn a_peer_link_that_panics_is_replaced_under_the_same_handle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_peer_is_shown_with_the_reason() {
+async fn rejected_handshake_is_reported_with_the_reason() {
     let wire = Arc::new(Wire::default());
     let (one, two) = (end(1, 2, &wire).await, end(2, 1, &wire).await);
     *two.node.refuse.lock().unwrap() = true;
     reach(&two, 1, &PeerState::Refused("another cluster".to_owned())).await;
-    reach(&one, 2, &PeerState::Refused("it refuses this node: another cluster".to_owned())).await;
+    reach(&one, 2, &PeerState::Refused("the peer rejects this node: another cluster".to_owned())).await;
     *two.node.refuse.lock().unwrap() = false;
     reach(&one, 2, &PeerState::Connected).await;
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Connected));
 }
 
 #[tokio::test(start_paused = true)]
-async fn frames_for_nobody_are_counted() {
+async fn unroutable_frames_are_counted() {
     let (_wire, one, _two) = pair().await;
     one.links.frame(Frame { header: Bytes::from_static(b"?"), payload: Bytes::new() });
     assert_eq!(one.links.strays(), 1);
@@ -388,16 +388,16 @@ async fn a_member_is_a_peer_from_when_it_is_added_until_it_is_removed() {
     while report.changed().await.is_ok() {}
     assert_eq!(report.borrow().state, PeerState::Closed);
     assert_eq!(link.state(), ActorState::Stopped);
-    assert!(one.record("peer-link-2").is_none(), "it has left the tree");
+    assert!(one.record("peer-link-2").is_none(), "the peer link should be removed from the supervision tree");
     assert_eq!(one.node.states.lock().unwrap().last(), Some(&PeerState::Closed));
     let strays = one.links.strays();
     reach(&two, 1, &PeerState::Suspected).await;
-    assert!(one.links.strays() > strays, "what it says is heard by nobody");
+    assert!(one.links.strays() > strays, "frames from a removed node should be dropped");
     assert!(one.record("peer-link-2").is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_supervisor_that_panics_comes_back_with_the_peers_of_then() {
+async fn restarted_supervisor_uses_the_current_peer_set() {
     let wire = Arc::new(Wire::default());
     let one = site(1, &[2], &wire).await;
     let others = [site(2, &[1], &wire).await, site(3, &[1], &wire).await, site(4, &[1], &wire).await];

@@ -1,118 +1,107 @@
-//! Why certificates cannot be used.
+//! Errors from loading certificates, and explanations of failed handshakes.
 
 use std::io;
 
 use millpond::class::Class;
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// What is wrong, by its file.
+/// An error from loading the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The file cannot be read.
     #[error("{file}: {source}")]
     Read {
-        /// The file.
         file: String,
-        /// Why not.
         source: io::Error,
     },
-    /// It holds something else.
-    #[error("{file}: it holds no {what} in PEM (`-----BEGIN ...-----`)")]
+    /// The file lacks the expected PEM section.
+    #[error("{file}: found no {what} in PEM format (`-----BEGIN ...-----`)")]
     Without {
-        /// The file.
         file: String,
-        /// What should be in it.
+        /// The expected content, such as "private key".
         what: &'static str,
     },
-    /// It is damaged.
+    /// The file is malformed or too large.
     #[error("{file}: {why}")]
     Damaged {
-        /// The file.
         file: String,
-        /// In what way.
         why: String,
     },
-    /// A key is another certificate's, or of a kind that is not known.
-    #[error("{certificate} and {key} do not go together: {source}")]
+    /// The key belongs to another certificate, or its type is unsupported.
+    #[error("cannot use certificate {certificate} with key {key}: {source}")]
     Unfit {
-        /// The file of the certificate.
         certificate: String,
-        /// The file of the key.
         key: String,
-        /// The library's own words.
         source: Error,
     },
-    /// Nobody can be vouched for by it.
+    /// The file cannot be used as a CA.
     #[error("{file}: {why}")]
     Authority {
-        /// The file.
         file: String,
-        /// Why not.
         why: String,
     },
-    /// The name of the cluster cannot stand in a certificate.
-    #[error("`{name}` is no name for a certificate: rename the cluster, with letters, digits and `-`")]
+    /// The cluster name is not valid in a DNS name.
+    #[error("`{name}` is not a valid certificate name: use only letters, digits and `-` in the cluster name")]
     Name {
-        /// The name that a node would have.
+        /// The node's certificate name.
         name: String,
     },
-    /// The library refuses to work.
-    #[error("TLS cannot be spoken here: {0}")]
+    /// rustls rejected the configuration.
+    #[error("cannot initialize TLS: {0}")]
     Library(#[source] Error),
 }
 
 impl TlsError {
-    /// Files stay wrong until somebody changes them.
+    /// Retrying cannot succeed until the files are fixed.
     pub fn class(&self) -> Class {
         Class::Refuse
     }
 }
 
-/// Why a handshake failed, in words for whoever has to mend it; `None` where TLS had no part in it.
+/// Explains a failed handshake for an operator. Returns `None` if it is not a TLS error.
 pub fn in_words(error: &io::Error) -> Option<String> {
     let error: &Error = error.get_ref()?.downcast_ref()?;
     let is_invalid = |of: fn(&CertificateError) -> bool| matches!(error, Error::InvalidCertificate(why) if of(why));
     let heard = |alerts: &[AlertDescription]| matches!(error, Error::AlertReceived(alert) if alerts.contains(alert));
     let known = [
         (
-            // Two authorities of one name differ in their signatures alone.
+            // A different CA with the same name shows up as a bad signature.
             is_invalid(|why| matches!(why, CertificateError::UnknownIssuer | CertificateError::BadSignature)),
-            "its certificate is of another authority",
+            "the peer's certificate was issued by an untrusted CA",
         ),
         (
             is_invalid(|why| matches!(why, CertificateError::Expired | CertificateError::ExpiredContext { .. })),
-            "its certificate has expired",
+            "the peer's certificate has expired",
         ),
         (
             is_invalid(|why| {
                 matches!(why, CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })
             }),
-            "its certificate is not that of the node that should be there",
+            "the peer's certificate does not match the expected node",
         ),
         (
             heard(&[AlertDescription::CertificateExpired]),
-            "it does not accept the certificate of this node, which has expired",
+            "the peer rejected this node's certificate because it has expired",
         ),
         (
             heard(&[AlertDescription::UnknownCA, AlertDescription::DecryptError]),
-            "it does not accept the certificate of this node, which is of another authority",
+            "the peer rejected this node's certificate because it was issued by an untrusted CA",
         ),
         (
             heard(&[AlertDescription::BadCertificate, AlertDescription::CertificateUnknown]),
-            "it does not accept the certificate of this node, which is not that of the node that should be there",
+            "the peer rejected this node's certificate because it does not match the expected node",
         ),
-        (is_invalid(|why| matches!(why, CertificateError::Revoked)), "its certificate was revoked"),
+        (is_invalid(|why| matches!(why, CertificateError::Revoked)), "the peer's certificate was revoked"),
         (
             heard(&[AlertDescription::CertificateRevoked]),
-            "it does not accept the certificate of this node, which was revoked",
+            "the peer rejected this node's certificate because it was revoked",
         ),
-        (matches!(error, Error::NoCertificatesPresented), "it showed no certificate"),
+        (matches!(error, Error::NoCertificatesPresented), "the peer presented no certificate"),
     ];
     let words = known.into_iter().find(|(is_it, _)| *is_it).map(|(_, words)| words.to_owned());
     Some(words.unwrap_or_else(|| error.to_string()))
 }
 
-/// Why this node refused the certificate of a peer; `None` if the error has another cause.
+/// Returns why this node rejected a peer's certificate, or `None` if the error has another cause.
 pub fn refused_certificate(error: &io::Error) -> Option<String> {
     let cause: &Error = error.get_ref()?.downcast_ref()?;
     in_words(error).filter(|_| matches!(cause, Error::InvalidCertificate(_)))

@@ -1,4 +1,4 @@
-//! The files of certificates and keys, in PEM.
+//! Reads certificates, keys and revocation lists from PEM files.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::revoked::{RevocationList, Unrevoked};
 use super::{Expiry, TlsError, Trusted, provider, shown};
 
-/// A file with the authorities of a whole system has a quarter of this.
+/// About four times the size of a system CA bundle.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 fn read(file: &str) -> Result<Vec<u8>, TlsError> {
@@ -25,37 +25,37 @@ fn read(file: &str) -> Result<Vec<u8>, TlsError> {
     let mut bytes = Vec::new();
     File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let why = format!("it has more than {FILE_BYTES_MAX} bytes");
+        let why = format!("the file is larger than {FILE_BYTES_MAX} bytes");
         return Err(TlsError::Damaged { file: file.to_owned(), why });
     }
     Ok(bytes)
 }
 
-/// Of all that the files hold. It is taken before they are read: what changes in between is found when they are looked at again.
+/// Hashes the contents of all files. Called before parsing them, so a change in between is detected by the next check.
 pub(super) fn hash(settings: &TlsSettings) -> Result<u64, TlsError> {
     let (certificate, key) = settings.shown_to_clients();
     let files = [&settings.authority, &settings.certificate, &settings.key, certificate, key];
     files.iter().try_fold(0_u64, |hash, file| Ok(hash.rotate_left(7) ^ xxh3_64(&read(file)?)))
 }
 
-/// The certificates in a file, at least one.
+/// Parses the certificates in a file. Fails if there are none.
 fn certificates(file: &str, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let damaged = |error: rustls::pki_types::pem::Error| TlsError::Damaged {
         file: file.to_owned(),
-        why: format!("a certificate in it is damaged: {error}"),
+        why: format!("malformed certificate: {error}"),
     };
     let found: Vec<_> = CertificateDer::pem_slice_iter(bytes).collect::<Result<_, _>>().map_err(damaged)?;
     if found.is_empty() { Err(TlsError::Without { file: file.to_owned(), what: "certificate" }) } else { Ok(found) }
 }
 
-/// When the first certificate in a list expires.
+/// Returns the expiry of the first certificate.
 fn expiry(file: &str, certificates: &[CertificateDer<'_>]) -> Result<Expiry, TlsError> {
-    let damaged = || TlsError::Damaged { file: file.to_owned(), why: "a certificate in it cannot be read".to_owned() };
+    let damaged = || TlsError::Damaged { file: file.to_owned(), why: "a certificate in this file cannot be read".to_owned() };
     let at = certificates.first().and_then(|first| shown::expires(first)).ok_or_else(damaged)?;
     Ok(Expiry { file: file.to_owned(), at })
 }
 
-/// The file of the authorities: their certificates, and any number of revocation lists.
+/// The contents of the CA file: CA certificates and any number of revocation lists.
 pub(super) struct Authorities {
     file: String,
     roots: Arc<RootCertStore>,
@@ -73,7 +73,7 @@ impl Authorities {
             roots.add(certificate).map_err(|why| unusable(file, why))?;
         }
         let lists = CertificateRevocationListDer::pem_slice_iter(&bytes).map(|der| RevocationList::parse(&der.ok()?));
-        let why = "a revocation list in it is damaged: copy the file again".to_owned();
+        let why = "malformed certificate revocation list: copy the file again".to_owned();
         let lists = lists.collect::<Option<_>>().ok_or(TlsError::Damaged { file: file.to_owned(), why })?;
         Ok(Self { file: file.to_owned(), roots: Arc::new(roots), lists, expiry })
     }
@@ -86,7 +86,7 @@ impl Authorities {
         Trusted { authorities: self.roots.len(), revoked: self.lists.iter().map(|list| list.serials.len()).sum() }
     }
 
-    /// The verifier of peers that connect. Unless a certificate is `required`, they may show none.
+    /// Builds the verifier for incoming connections. Unless `required` is set, a client may omit its certificate.
     pub(super) fn of_clients(&self, required: bool) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let builder = if required { builder } else { builder.allow_unauthenticated() };
@@ -94,7 +94,7 @@ impl Authorities {
         Ok(Arc::new(Unrevoked { inner, lists: Arc::clone(&self.lists) }))
     }
 
-    /// The verifier of peers that are dialled.
+    /// Builds the verifier for outgoing connections.
     pub(super) fn of_servers(&self) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let inner: Arc<dyn ServerCertVerifier> = builder.build().map_err(|why| unusable(&self.file, why))?;
@@ -106,7 +106,7 @@ fn unusable(file: &str, why: impl ToString) -> TlsError {
     TlsError::Authority { file: file.to_owned(), why: why.to_string() }
 }
 
-/// What is shown to others, with its key.
+/// A certificate chain that is presented to peers, and its private key.
 pub(super) struct Shown {
     files: (String, String),
     chain: Vec<CertificateDer<'static>>,

@@ -1,8 +1,8 @@
-//! Certificates: what a node shows, whom it believes, and the connections that are made with them.
+//! TLS configuration: the node's certificates, its trusted CAs, and the connections made with them.
 //!
-//! A certificate of a node names it: `node-1.three.millpond` is node 1 of the cluster `three`. The authority of the cluster vouches
-//! for nobody else under such a name, so a node cannot pose as another. Files are read again when they change. New connections use
-//! the new files, and an open one ends if they no longer allow the certificate of its peer.
+//! A node's certificate contains its name: `node-1.three.millpond` is node 1 of the cluster `three`. The cluster's CA issues that name to
+//! no one else, so one node cannot impersonate another. The files are reloaded when they change. New connections use the new files, and an
+//! open connection is closed if its peer's certificate is no longer trusted.
 
 mod error;
 mod files;
@@ -37,10 +37,10 @@ use session::Peers;
 pub use session::Session;
 pub use wire::Wire;
 
-/// The first byte of whoever speaks TLS.
+/// The first byte of a TLS handshake, used to distinguish TLS from plaintext.
 pub const FIRST_BYTE: u8 = 0x16;
 
-/// What a node speaks TLS with. Cheap to clone; clones see what is read again.
+/// A node's TLS configuration. Cheap to clone; all clones see reloaded files.
 #[derive(Clone)]
 pub struct Tls {
     settings: Arc<TlsSettings>,
@@ -55,46 +55,45 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// What was made of the files.
+/// The rustls configurations and verifiers built from one version of the files.
 struct Material {
     to_clients: Arc<ServerConfig>,
     to_streams: Arc<ServerConfig>,
     to_nodes: Arc<ServerConfig>,
     dialling: Arc<ClientConfig>,
-    /// Verifies peers that connect.
+    /// Verifies peers on incoming connections.
     clients: Arc<dyn ClientCertVerifier>,
-    /// Verifies peers that were dialled.
+    /// Verifies peers on outgoing connections.
     servers: Arc<dyn ServerCertVerifier>,
     trusted: Trusted,
-    /// Of all that the files hold.
+    /// A hash of the contents of all files.
     hash: u64,
     expiries: Vec<Expiry>,
 }
 
-/// What the file of the authorities holds.
+/// A summary of the CA file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trusted {
-    /// The number of authorities.
+    /// The number of CA certificates.
     pub authorities: usize,
     /// The number of revoked certificates.
     pub revoked: usize,
 }
 
-/// When a certificate expires.
+/// The expiry time of a certificate file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// Its file.
     pub file: String,
-    /// When, in seconds since the Unix epoch.
+    /// Seconds since the Unix epoch.
     pub at: i64,
 }
 
-/// The name that the certificate of a node has.
+/// Returns the DNS name in a node's certificate.
 pub fn node_name(cluster: &str, node: NodeId) -> String {
     format!("node-{node}.{cluster}.millpond")
 }
 
-/// The name that the certificate of clients with a role has.
+/// Returns the DNS name in the client certificate for a role.
 pub fn role_name(cluster: &str, role: &str) -> String {
     format!("{role}.{cluster}.millpond")
 }
@@ -126,12 +125,13 @@ impl Material {
         let own = Shown::read(&settings.certificate, &settings.key)?;
         let (certificate, key) = settings.shown_to_clients();
         let shown = Shown::read(certificate, key)?;
-        // Most clients have a token, and no certificate.
+        // A client certificate is optional, because most clients use a token.
         let to_clients = of_others(&shown, authorities.of_clients(false)?, &["h2", "http/1.1"])?;
-        // Syslog and GELF clients never read. A socket that is closed with an unread ticket is reset, and loses its last records.
+        // Send no session tickets: syslog and GELF clients never read, and closing a socket with unread data resets the connection, which
+        // loses the last records.
         let mut to_streams = to_clients.clone();
         (to_streams.send_tls13_tickets, to_streams.alpn_protocols) = (0, Vec::new());
-        // Each connection proves anew who is there: what was revoked or renewed counts at once.
+        // Session resumption is disabled between nodes, so that revocations and renewals apply to the next connection.
         let (clients, servers) = (authorities.of_clients(true)?, authorities.of_servers()?);
         let mut to_nodes = of_others(&own, Arc::clone(&clients), &[])?;
         to_nodes.session_storage = Arc::new(NoServerSessionStorage {});
@@ -152,10 +152,7 @@ impl Material {
 }
 
 impl Tls {
-    /// Reads the files that the settings name.
-    ///
-    /// # Errors
-    /// The file that cannot be used, and why.
+    /// Loads the certificate, key and CA files named in `settings`.
     pub fn load(settings: &TlsSettings, cluster: &str) -> Result<Self, TlsError> {
         let current = Arc::new(RwLock::new(Arc::new(Material::read(settings, files::hash(settings)?)?)));
         let tls =
@@ -168,10 +165,11 @@ impl Tls {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the files again. If they have changed, ends the connections that they no longer allow, and returns how many.
+    /// Reloads the files. Returns `None` if they are unchanged. Otherwise closes the connections that are no longer trusted and returns
+    /// their number.
     ///
     /// # Errors
-    /// As [`Tls::load`]; what was read before stays in use.
+    /// Fails if a file is unreadable or invalid. The previous configuration stays in use.
     pub fn read_again(&self) -> Result<Option<usize>, TlsError> {
         let hash = files::hash(&self.settings)?;
         if hash == self.current().hash {
@@ -182,46 +180,36 @@ impl Tls {
         Ok(Some(self.peers.review(&read)))
     }
 
-    /// What the file of the authorities held when it was last read.
+    /// Returns a summary of the loaded CA file.
     pub fn trusted(&self) -> Trusted {
         self.current().trusted
     }
 
-    /// When each certificate expires.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.current().expiries.clone()
     }
 
-    /// Who speaks TLS between clients and this node.
+    /// Returns the TLS mode for client connections.
     pub fn of_clients(&self) -> TlsMode {
         self.settings.clients
     }
 
-    /// Who speaks it between nodes.
+    /// Returns the TLS mode for connections between nodes.
     pub fn of_nodes(&self) -> TlsMode {
         self.settings.nodes
     }
 
-    /// Accepts an HTTP client.
-    ///
-    /// # Errors
-    /// The handshake failed.
+    /// Performs the TLS handshake with an HTTP client.
     pub async fn accept_client<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
         self.accept(stream, |material| &material.to_clients).await
     }
 
-    /// Accepts a client of a port that is not HTTP.
-    ///
-    /// # Errors
-    /// The handshake failed.
+    /// Performs the TLS handshake with a client of a non-HTTP port.
     pub async fn accept_stream<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
         self.accept(stream, |material| &material.to_streams).await
     }
 
-    /// Accepts another node, which must show a certificate.
-    ///
-    /// # Errors
-    /// The handshake failed.
+    /// Performs the TLS handshake with a connecting node, which must present a certificate.
     pub async fn accept_node<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<Session<S>> {
         self.accept(stream, |material| &material.to_nodes).await
     }
@@ -236,21 +224,18 @@ impl Tls {
         Ok(self.watched(Session::new(stream.into(), None), &material))
     }
 
-    /// Connects to a node, which must show its own certificate.
-    ///
-    /// # Errors
-    /// The handshake failed.
+    /// Performs the TLS handshake as a client. The server must present the certificate of `node`.
     pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(&self, node: NodeId, stream: S) -> io::Result<Session<S>> {
         let (material, name) = (self.current(), self.server_name(node).map_err(io::Error::other)?);
         let stream = TlsConnector::from(Arc::clone(&material.dialling)).connect(name.clone(), stream).await?;
         Ok(self.watched(Session::new(stream.into(), Some(name)), &material))
     }
 
-    /// Registers a session whose handshake was verified with `used`, so that later changes of the files apply to it.
+    /// Registers a session whose handshake was verified with `used`, so that later reloads apply to it.
     fn watched<S>(&self, session: Session<S>, used: &Arc<Material>) -> Session<S> {
         if let Some(peer) = &session.peer {
             self.peers.add(peer);
-            // Files that were read during the handshake did not find this peer in the list.
+            // A reload during the handshake would have missed this peer, which was not registered yet.
             let current = self.current();
             if !Arc::ptr_eq(used, &current) {
                 peer.review(&current);
@@ -259,7 +244,7 @@ impl Tls {
         session
     }
 
-    /// Whether a certificate that was proven is that of a node.
+    /// Returns true if an already verified certificate belongs to `node`.
     pub fn names(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
         let parsed = ParsedCertificate::try_from(certificate);
         let name = self.server_name(node);
@@ -272,10 +257,8 @@ impl Tls {
     }
 }
 
-/// How a client speaks TLS: whom it believes, and what it shows. Without an authority it believes whom this machine believes.
-///
-/// # Errors
-/// The file that cannot be used, and why.
+/// Builds a TLS client configuration. It trusts `authority`, or the system's root certificates if that is `None`. `shows` is an optional
+/// client certificate and its key.
 pub fn client_config(authority: Option<&Path>, shows: Option<(&Path, &Path)>) -> Result<ClientConfig, TlsError> {
     let builder = match authority {
         Some(authority) => {
@@ -290,9 +273,9 @@ pub fn client_config(authority: Option<&Path>, shows: Option<(&Path, &Path)>) ->
     builder.with_client_auth_cert(chain, key).map_err(|source| shown.unfit(source))
 }
 
-/// Of a client that speaks no TLS.
+/// Returns a configuration that trusts no CA, for clients that do not use TLS.
 pub fn client_config_of_nobody() -> ClientConfig {
-    let builder = to_others().expect("the library has versions of TLS to offer");
+    let builder = to_others().expect("rustls supports its default TLS versions");
     builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth()
 }
 

@@ -1,8 +1,8 @@
-//! Certificate revocation lists (RFC 5280), and verifiers that refuse what the lists name.
+//! Certificate revocation lists (RFC 5280), and verifiers that reject revoked certificates.
 //!
-//! The lists are in the file of the authorities, and are trusted as that file is: a user who can edit it can also add an authority. So their
-//! signatures are not checked, and a list stays in force after its `nextUpdate`. The library's own check is not used because it consults
-//! only the first list of an issuer's name, and two authorities may share a name while one replaces the other.
+//! The lists are stored in the CA file and are as trusted as that file: a user who can edit it can also add a CA. Their signatures are
+//! therefore not checked, and a list stays in force after its `nextUpdate`. The check in rustls is not used because it consults only the
+//! first list for an issuer name, and two CAs may share a name during a rotation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::extensions::{ParsedExtension, X509Extension};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// Who issued a certificate or a list.
+/// The issuer of a certificate or revocation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct IssuedBy {
     name: Vec<u8>,
@@ -36,16 +36,15 @@ impl IssuedBy {
     }
 }
 
-/// One revocation list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevocationList {
     issuer: IssuedBy,
-    /// Serial numbers, big-endian, and when each was revoked, in seconds since the Unix epoch.
+    /// Maps each big-endian serial number to its revocation time, in seconds since the Unix epoch.
     pub serials: BTreeMap<Vec<u8>, i64>,
 }
 
 impl RevocationList {
-    /// Reads a list in DER; `None` if it is damaged.
+    /// Parses a DER-encoded list. Returns `None` if it is malformed.
     pub fn parse(der: &[u8]) -> Option<Self> {
         let (_, list) = parse_x509_crl(der).ok()?;
         let entries = list.iter_revoked_certificates();
@@ -53,7 +52,7 @@ impl RevocationList {
         Some(Self { issuer: IssuedBy::new(list.issuer().as_raw(), list.extensions()), serials })
     }
 
-    /// When a certificate was revoked, if this list names it.
+    /// Returns the revocation time of a certificate, if it is on this list.
     pub fn revoked_at(&self, certificate: &[u8]) -> Option<i64> {
         let (_, parsed) = parse_x509_certificate(certificate).ok()?;
         let at = self.serials.get(&parsed.serial.to_bytes_be())?;
@@ -61,7 +60,7 @@ impl RevocationList {
     }
 }
 
-/// A verifier that also refuses a chain with a revoked certificate in it.
+/// Wraps a verifier to also reject chains that contain a revoked certificate.
 #[derive(Debug)]
 pub(super) struct Unrevoked<V: ?Sized> {
     pub(super) inner: Arc<V>,

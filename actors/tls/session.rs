@@ -1,4 +1,4 @@
-//! Open TLS connections, which end when the certificate of their peer is revoked or its authority is removed.
+//! Open TLS connections, which are closed if the peer's certificate is revoked or its CA is removed.
 //!
 //! Every protocol reads and writes through a [`Session`], so none of them has to know about revocation.
 
@@ -15,13 +15,14 @@ use tokio_rustls::TlsStream;
 
 use super::Material;
 
-/// The certificates that a peer showed, and whether they are still trusted.
+/// The certificate chain that a peer presented, and whether it is still trusted.
 #[derive(Debug)]
 pub(super) struct Peer {
     chain: Vec<CertificateDer<'static>>,
-    /// The name under which this node dialled it; `None` if the peer connected.
+    /// The server name for an outgoing connection. `None` for an incoming one.
     dialled: Option<ServerName<'static>>,
-    /// The chain is verified again as of this time: otherwise renewing one node would cut it off from peers that have expired since.
+    /// The handshake time. The chain is re-verified as of this time, because otherwise renewing one node's certificate would disconnect it
+    /// from peers whose certificates have since expired.
     since: UnixTime,
     refused: OnceLock<Error>,
     /// Reads and writes may wait in different tasks.
@@ -30,7 +31,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Verifies the chain again, and ends the connection if it is no longer trusted. Returns whether this call ended it.
+    /// Re-verifies the chain and closes the connection if it is no longer trusted. Returns true if this call closed it.
     pub(super) fn review(&self, material: &Material) -> bool {
         let Some((end, intermediates)) = self.chain.split_first() else { return false };
         let verified = match &self.dialled {
@@ -50,7 +51,7 @@ impl Peer {
     }
 }
 
-/// The peers of all open connections that showed a certificate.
+/// The peers of all open connections that presented a certificate.
 #[derive(Debug, Default)]
 pub(super) struct Peers(Mutex<Vec<Weak<Peer>>>);
 
@@ -61,7 +62,7 @@ impl Peers {
 
     pub(super) fn add(&self, peer: &Arc<Peer>) {
         let mut peers = self.locked();
-        // Closed connections are dropped before the list grows, so it stays proportional to the open ones.
+        // Prune closed connections before growing the list, so its size stays proportional to the open ones.
         if peers.len() == peers.capacity() {
             peers.retain(|peer| peer.strong_count() > 0);
             let open = peers.len();
@@ -70,7 +71,7 @@ impl Peers {
         peers.push(Arc::downgrade(peer));
     }
 
-    /// Ends the connections that new files do not allow, and returns their number.
+    /// Closes the connections that `material` no longer trusts, and returns their number.
     pub(super) fn review(&self, material: &Material) -> usize {
         let open: Vec<Arc<Peer>> = self.locked().iter().filter_map(Weak::upgrade).collect();
         open.iter().filter(|peer| peer.review(material)).count()
@@ -81,7 +82,7 @@ impl Peers {
 #[derive(Debug)]
 pub struct Session<S> {
     stream: TlsStream<S>,
-    /// `None` if the peer showed no certificate.
+    /// `None` if the peer presented no certificate.
     pub(super) peer: Option<Arc<Peer>>,
 }
 

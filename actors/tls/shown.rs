@@ -1,15 +1,15 @@
-//! What a certificate says of who shows it. It was proven before: nothing is judged here.
+//! Extracts names and the expiry time from a certificate. The certificate is not verified here; that happens earlier.
 
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
-/// When a certificate expires, in seconds since the Unix epoch.
+/// Returns the expiry time in seconds since the Unix epoch.
 pub fn expires(certificate: &[u8]) -> Option<i64> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     Some(parsed.validity().not_after.timestamp())
 }
 
-/// The names in a certificate: those for hosts, users and services, and the common name of its subject.
+/// Returns the DNS, URI and email subject alternative names, followed by the subject's common name.
 pub fn names(certificate: &[u8]) -> Vec<String> {
     let Ok((_, parsed)) = parse_x509_certificate(certificate) else { return Vec::new() };
     let others = parsed.subject_alternative_name().ok().flatten();

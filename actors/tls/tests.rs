@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::*;
 
-/// An authority, and the folder that certificates of it are written to.
+/// A test CA and the directory that its certificates are written to.
 struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -45,7 +45,7 @@ impl Authority {
         fs::write(self.file(&format!("{file}.key")), key.serialize_pem()).unwrap();
     }
 
-    /// A revocation list whose `nextUpdate` has passed, as that of an outside authority soon does.
+    /// Returns a revocation list whose `nextUpdate` has passed, as soon happens with lists from an external CA.
     fn revoking(&self, serial: u64) -> String {
         let (this_update, next_update) = (date_time_ymd(2020, 1, 1), date_time_ymd(2020, 2, 1));
         let (serial_number, revocation_time) = (serial.into(), this_update);
@@ -69,7 +69,7 @@ impl Authority {
         fs::write(self.file("authority.pem"), self.text() + text).unwrap();
     }
 
-    /// What a node speaks with that has this file.
+    /// Loads a node's TLS configuration with the named certificate.
     fn node(&self, file: &str) -> Result<Tls, TlsError> {
         let settings = TlsSettings {
             certificate: self.file(&format!("{file}.pem")),
@@ -84,7 +84,7 @@ impl Authority {
     }
 }
 
-/// Node 1 dials node 2: whether it takes the other for that, and whether it is let in.
+/// Connects node 1 to node 2. Returns whether the client's connection works, and whether the server identified it as node 1.
 async fn meet(one: &Tls, two: &Tls) -> (bool, bool) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let dialled = async {
@@ -106,7 +106,7 @@ async fn meet(one: &Tls, two: &Tls) -> (bool, bool) {
 }
 
 #[tokio::test]
-async fn two_nodes_of_one_authority_meet_and_nobody_poses_as_another() {
+async fn nodes_with_the_same_ca_connect_and_cannot_impersonate_each_other() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     for (file, name) in
         [("one", "node-1.logs.millpond"), ("two", "node-2.logs.millpond"), ("other", "node-2.web.millpond")]
@@ -116,13 +116,13 @@ async fn two_nodes_of_one_authority_meet_and_nobody_poses_as_another() {
     }
     let (one, two, other) = (ours.node("one").unwrap(), ours.node("two").unwrap(), ours.node("other").unwrap());
     assert_eq!(meet(&one, &two).await, (true, true));
-    assert_eq!(meet(&two, &two).await, (true, false), "it is let in by TLS, and is not node 1");
+    assert_eq!(meet(&two, &two).await, (true, false), "the handshake succeeds, but the client is not node 1");
     assert_eq!(meet(&one, &other).await, (false, false), "node 2 of another cluster");
-    assert_eq!(meet(&theirs.node("one").unwrap(), &two).await, (false, false), "of another authority");
+    assert_eq!(meet(&theirs.node("one").unwrap(), &two).await, (false, false), "certificate from another CA");
 }
 
 #[test]
-fn files_are_read_again_when_they_change_and_left_while_they_do_not_fit() {
+fn changed_files_are_reloaded_only_once_key_and_certificate_match() {
     let authority = Authority::new();
     authority.write("one", &["node-1.logs.millpond"]);
     let tls = authority.node("one").unwrap();
@@ -138,7 +138,7 @@ fn files_are_read_again_when_they_change_and_left_while_they_do_not_fit() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_said_with_its_name() {
+fn load_errors_name_the_file() {
     let authority = Authority::new();
     authority.write("one", &["node-1.logs.millpond"]);
     let refused = |file: &str, text: &str| {
@@ -157,14 +157,14 @@ fn what_is_wrong_with_a_file_is_said_with_its_name() {
             .contains("cannot be read")
     );
     let damaged = authority.text() + "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
-    assert!(refused("authority.pem", &damaged).contains("a revocation list in it is damaged"));
+    assert!(refused("authority.pem", &damaged).contains("malformed certificate revocation list"));
     assert!(authority.node("two").unwrap_err().to_string().contains("two.pem: No such file"));
     let certificate = CertificateDer::from_pem_file(authority.file("one.pem")).unwrap();
     let names = shown::names(&certificate);
     assert_eq!(names.first().map(String::as_str), Some("node-1.logs.millpond"));
 }
 
-/// Nodes 1 and 2 of an authority. Each has its number as the serial number of its certificate.
+/// Returns nodes 1 and 2. Each certificate's serial number is the node ID.
 fn pair(authority: &Authority) -> (Tls, Tls) {
     authority.write_numbered("one", &["node-1.logs.millpond"], 1);
     authority.write_numbered("two", &["node-2.logs.millpond"], 2);
@@ -177,7 +177,7 @@ async fn connected(one: &Tls, two: &Tls) -> (Session<DuplexStream>, Session<Dupl
 }
 
 #[tokio::test]
-async fn a_revocation_wakes_and_ends_an_idle_connection_and_refuses_the_next() {
+async fn revocation_closes_an_idle_connection_and_rejects_new_ones() {
     for revoked in [1, 2] {
         let authority = Authority::new();
         let (one, two) = pair(&authority);
@@ -191,7 +191,7 @@ async fn a_revocation_wakes_and_ends_an_idle_connection_and_refuses_the_next() {
         authority.append(&authority.revoking(revoked));
         assert_eq!(judge.read_again().unwrap(), Some(1));
         let (read, written) = reader.await.unwrap();
-        assert_eq!(refused_certificate(&read.unwrap_err()).as_deref(), Some("its certificate was revoked"));
+        assert_eq!(refused_certificate(&read.unwrap_err()).as_deref(), Some("the peer's certificate was revoked"));
         assert!(written.is_err());
         assert_eq!(meet(&one, &two).await, (false, false));
         assert_eq!(judge.trusted(), Trusted { authorities: 1, revoked: 2 });
@@ -199,7 +199,7 @@ async fn a_revocation_wakes_and_ends_an_idle_connection_and_refuses_the_next() {
 }
 
 #[tokio::test]
-async fn a_list_revokes_nothing_of_another_authority_with_the_same_name_and_serial_number() {
+async fn revocation_list_does_not_affect_another_ca_with_the_same_name_and_serial_number() {
     let (ours, namesake) = (Authority::new(), Authority::new());
     let (one, two) = pair(&ours);
     ours.append(&(namesake.text() + &namesake.revoking(1)));
@@ -211,7 +211,7 @@ async fn a_list_revokes_nothing_of_another_authority_with_the_same_name_and_seri
 }
 
 #[tokio::test]
-async fn removing_an_authority_ends_the_connections_of_its_certificates() {
+async fn removing_a_ca_closes_connections_that_use_its_certificates() {
     let (old, new) = (Authority::new(), Authority::new());
     let (one, two) = pair(&old);
     let (_dialled, mut accepted) = connected(&one, &two).await;
@@ -220,11 +220,11 @@ async fn removing_an_authority_ends_the_connections_of_its_certificates() {
     fs::write(old.file("authority.pem"), new.text()).unwrap();
     assert_eq!(two.read_again().unwrap(), Some(1));
     let why = refused_certificate(&accepted.read_u8().await.unwrap_err());
-    assert_eq!(why.as_deref(), Some("its certificate is of another authority"));
+    assert_eq!(why.as_deref(), Some("the peer's certificate was issued by an untrusted CA"));
 }
 
 #[tokio::test]
-async fn a_revocation_during_the_handshake_ends_the_connection() {
+async fn revocation_during_the_handshake_closes_the_connection() {
     let authority = Authority::new();
     let (one, two) = pair(&authority);
     let (near, far) = tokio::io::duplex(1 << 16);

@@ -1,7 +1,7 @@
-//! `certificates`: reads the files of certificates again when they change, and says when one expires soon.
+//! The `certificates` actor, which reloads changed certificate files and warns before a certificate expires.
 //!
-//! Parent: `node`. It looks every few seconds on a worker thread, and sends nothing: who makes connections uses what is read.
-//! Files that cannot be used leave those in use that were read before. A restart loses nothing.
+//! Parent: `node`. It checks the files every few seconds on a worker thread. It sends no messages, because connections use the shared
+//! [`Tls`] handle. If the new files are invalid, the previous ones stay in use. A restart loses nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,39 +16,36 @@ use crate::supervision::{Actor, ActorError, Own};
 
 const DAY: i64 = 86_400;
 
-/// What the watch is told.
+/// A message to the certificate watcher.
 #[derive(Debug)]
 pub enum CertificatesMessage {
-    /// Look again.
+    /// Checks the files for changes.
     Look,
-    /// How many connections were ended if the files have changed, or why the files cannot be used.
+    /// The result of [`Tls::read_again`].
     Read(Result<Option<usize>, TlsError>),
 }
 
-/// Watches the files.
+/// The actor that watches the certificate files.
 #[derive(Debug)]
 pub struct Certificates;
 
-/// What a watch starts with.
 #[derive(Debug)]
 pub struct CertificatesArguments {
-    /// What it keeps up to date.
+    /// The configuration to reload.
     pub tls: Tls,
-    /// Clock and threads.
     pub env: Env,
-    /// Where it shows when the first one expires.
+    /// Receives the earliest expiry time.
     pub metrics: Arc<Metrics>,
 }
 
-/// The state of a watch.
 #[derive(Debug)]
 pub struct CertificatesState {
     arguments: CertificatesArguments,
-    /// A worker thread reads.
+    /// Whether a reload is running on a worker thread.
     reading: bool,
-    /// What was wrong with the files last.
+    /// The last reload error, kept to avoid logging it repeatedly.
     wrong: Option<String>,
-    /// When the log last said of a file that it expires soon.
+    /// When an expiry warning was last logged for each file.
     announced: BTreeMap<String, Instant>,
 }
 
@@ -80,7 +77,7 @@ impl Actor for Certificates {
                 state.reading = true;
                 let (tls, myself) = (state.arguments.tls.clone(), myself.clone());
                 let read = move || {
-                    // A life that ended does not want to know.
+                    // The actor may have stopped in the meantime.
                     let _ = myself.cast(CertificatesMessage::Read(tls.read_again()));
                 };
                 state.arguments.env.blocking.run(Lane::Work, Box::new(read));
@@ -100,7 +97,7 @@ impl CertificatesState {
         let wrong = match outcome {
             Ok(changed) => {
                 if let Some(connections_ended) = changed {
-                    tracing::info!(connections_ended, "certificates have changed: the new files are in use");
+                    tracing::info!(connections_ended, "reloaded the certificates");
                     self.announced.clear();
                 }
                 None
@@ -108,12 +105,12 @@ impl CertificatesState {
             Err(error) => Some(error.to_string()),
         };
         if let Some(error) = wrong.as_ref().filter(|_| wrong != self.wrong) {
-            tracing::warn!(error, "certificates cannot be read again: those that were read before stay in use");
+            tracing::warn!(error, "cannot reload the certificates; still using the previous ones");
         }
         self.wrong = wrong;
     }
 
-    /// Shows the certificate that expires first, and says it in the log once a day where it is soon.
+    /// Publishes the earliest expiry time. Logs a warning once a day for each certificate that expires soon.
     fn announce(&mut self, myself: &Own<CertificatesMessage>) {
         let now = self.arguments.env.clock.now() / 1_000_000_000;
         let Trusted { authorities, revoked } = self.arguments.tls.trusted();
@@ -132,12 +129,12 @@ impl CertificatesState {
                 continue;
             }
             let next = if file == self.arguments.tls.settings.authority {
-                "`millpond certs rotate` replaces the authority"
+                "run `millpond certs rotate` to replace the CA"
             } else {
-                "`millpond certs renew` makes new ones, which nodes read by themselves"
+                "run `millpond certs renew` to issue new certificates, which nodes reload automatically"
             };
             if left < 0 {
-                tracing::error!(file, "a certificate has expired, and others refuse it; {next}");
+                tracing::error!(file, "a certificate has expired and peers will reject it; {next}");
             } else {
                 tracing::warn!(file, days = left / DAY, "a certificate expires soon; {next}");
             }

@@ -1,4 +1,4 @@
-//! A connection whose other end may speak TLS: the stream itself, or TLS on it.
+//! A stream that is either plaintext or TLS.
 
 use std::io;
 use std::pin::Pin;
@@ -9,17 +9,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{Session, shown};
 
-/// What two ends are connected by.
+/// A plaintext or TLS connection.
 #[derive(Debug)]
 pub enum Wire<S> {
-    /// The stream itself.
     Plain(S),
-    /// TLS.
     Tls(Box<Session<S>>),
 }
 
 impl<S> Wire<S> {
-    /// What everything goes over.
+    /// Returns the underlying stream.
     pub fn stream(&self) -> &S {
         match self {
             Self::Plain(stream) => stream,
@@ -27,7 +25,7 @@ impl<S> Wire<S> {
         }
     }
 
-    /// The certificate that the other end has proven to be its own.
+    /// Returns the peer's verified certificate, if it presented one.
     pub fn certificate(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Self::Plain(_) => None,
@@ -35,12 +33,12 @@ impl<S> Wire<S> {
         }
     }
 
-    /// The names in that certificate.
+    /// Returns the names in the peer's certificate.
     pub fn names(&self) -> Vec<String> {
         self.certificate().map_or_else(Vec::new, |certificate| shown::names(certificate))
     }
 
-    /// Whether both ends chose HTTP/2 in the handshake.
+    /// Returns true if ALPN negotiated HTTP/2.
     pub fn has_streams(&self) -> bool {
         match self {
             Self::Plain(_) => false,

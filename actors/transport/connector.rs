@@ -1,11 +1,11 @@
-//! `connector`: listens for the other nodes and dials them.
+//! The `connector` actor, which accepts connections from other nodes and dials them.
 //!
-//! Parent: `links`. It receives word from `sessions` when a peer is up or down, the outcomes of its own dials, and word
-//! when the peers are others than before; it sends connections to `sessions`. Of two nodes the lower dials and the
-//! higher knocks, each as long as they are not connected, with backoff; a knock makes the lower dial at once, and so
-//! does a peer that is new. While a connection has its handshake no other is made: the newest one wins, so each further
-//! one would break the one before, and what travels on it. A restart closes the listening socket for a moment and begins
-//! with the peers of then.
+//! Parent: `links`. It receives peer up and down events from `sessions`, the results of its own dials, and changes of the peer set. It
+//! passes new connections to `sessions`.
+//!
+//! While two nodes are disconnected, the one with the lower ID dials and the other knocks (asks to be dialled), both with backoff. A knock
+//! or a new peer triggers an immediate attempt. No new connection is opened during a handshake: the newest connection wins, so each would
+//! abort the previous one and lose its data. A restart briefly closes the listening socket and starts from the current peer set.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,44 +29,42 @@ use super::stream::PeerStream;
 use crate::supervision::{Actor, ActorError, Own};
 use crate::tls::{self, Tls, Wire};
 
-/// What a connector is told.
+/// A message to the connector.
 #[derive(Debug)]
 pub(super) enum ConnectorMessage {
-    /// A peer's gateway can be reached.
+    /// A peer's gateway became reachable.
     Up(NodeId),
-    /// It cannot any more.
+    /// A peer's gateway became unreachable.
     Down(NodeId),
     /// A peer asks to be dialled.
     Knocked(NodeId),
-    /// The wait before the next attempt is over.
+    /// The backoff before the next attempt has elapsed.
     Again(NodeId),
-    /// A dial or a knock is done; a dial gives the connection.
+    /// An attempt finished. A successful dial yields the connection, and a knock yields `None`.
     Tried(NodeId, Result<Option<Wire<TcpStream>>, DialError>),
-    /// The peers are others than before, or elsewhere.
+    /// A peer was added, was removed, or changed its address.
     PeersChanged,
 }
 
-/// Why a peer was not reached.
+/// An error from connecting to a peer.
 #[derive(Debug, Error)]
 pub(super) enum DialError {
-    /// The network said so.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// Neither connected nor answered in time.
-    #[error("no answer within {DIAL_DEADLINE:?}")]
+    /// Connecting or exchanging the preamble timed out.
+    #[error("no response within {DIAL_DEADLINE:?}")]
     Deadline,
-    /// They did not agree on TLS.
+    /// The TLS handshake failed.
     #[error("TLS: {0}")]
     Tls(String),
-    /// The node there would not have it.
-    #[error("turned away: {0}")]
+    /// The peer rejected the preamble.
+    #[error("connection rejected: {0}")]
     Turned(Box<str>),
-    /// The node there is connected to another process of this node.
-    #[error("turned away: another process of this node runs at {0}")]
+    /// The peer is already connected to another process with this node's ID.
+    #[error("connection rejected: another process with this node ID is running at {0}")]
     Twin(String),
 }
 
-/// Listens and dials.
 #[derive(Debug)]
 pub(super) struct ConnectorActor;
 
@@ -74,15 +72,15 @@ pub(super) struct ConnectorActor;
 struct Peer {
     address: String,
     connected: bool,
-    /// A dial or a knock is under way.
+    /// Whether a dial or knock is in progress.
     trying: bool,
-    /// A connection that this node dialled has its handshake.
+    /// Whether an outgoing connection is in its session handshake.
     greeting: bool,
     attempts: u32,
     again: Option<JoinHandle<()>>,
 }
 
-/// One life of a connector.
+/// The state of the connector. Lost on restart.
 pub(super) struct ConnectorState {
     shared: Arc<Shared>,
     peers: BTreeMap<NodeId, Peer>,
@@ -140,7 +138,7 @@ impl Actor for ConnectorActor {
 }
 
 impl ConnectorState {
-    /// Parts with nodes that are no peers any more, and tries at once those that are new or have another address.
+    /// Disconnects removed peers, and immediately dials peers that are new or have a new address.
     fn follow(&mut self, myself: &Own<ConnectorMessage>) {
         self.shared.part_with_strangers();
         let addresses = self.shared.links.known().borrow().addresses();
@@ -169,7 +167,7 @@ impl ConnectorState {
         self.try_later(myself, node, None);
     }
 
-    /// A peer that was stopped finds many knocks when it goes on; the first is enough.
+    /// Ignores knocks during a handshake, because a process that resumes from a pause finds many of them queued.
     fn knocked(&mut self, myself: &Own<ConnectorMessage>, node: NodeId) {
         if self.peers.get(&node).is_some_and(|peer| !peer.greeting) {
             self.attempt(myself, node);
@@ -189,7 +187,7 @@ impl ConnectorState {
         tokio::spawn(async move {
             let dialling = dial(&shared, node, &address);
             let outcome = tokio::time::timeout(DIAL_DEADLINE, dialling).await.unwrap_or(Err(DialError::Deadline));
-            // A connector that ended has no use for it.
+            // The connector may have stopped in the meantime.
             let _ = myself.cast(ConnectorMessage::Tried(node, outcome));
         });
     }
@@ -206,7 +204,7 @@ impl ConnectorState {
             return;
         }
         match outcome {
-            // The handshake, or the peer's dial, has its time now.
+            // Allow time for the handshake, or for the peer to dial back.
             Ok(dialled) => {
                 peer.greeting = dialled.is_some();
                 self.try_later(myself, node, Some(2 * DIAL_DEADLINE));
@@ -216,7 +214,7 @@ impl ConnectorState {
             }
             Err(error) => {
                 let why = format!("{}: {error}", peer.address);
-                tracing::debug!(%node, error = %why, "peer not reached");
+                tracing::debug!(%node, error = %why, "cannot connect to peer");
                 self.shared.links.unconnected(node, &why);
                 if matches!(&error, DialError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
                     self.shared.links.gone(node);
@@ -229,7 +227,7 @@ impl ConnectorState {
         }
     }
 
-    /// Plans the next attempt: after `wait`, or after a backoff that doubles, with jitter of a half.
+    /// Schedules the next attempt after `wait`, or else after an exponential backoff with up to 50% jitter.
     fn try_later(&mut self, myself: &Own<ConnectorMessage>, node: NodeId, wait: Option<Duration>) {
         let random = &self.shared.config.random;
         let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -246,7 +244,7 @@ impl ConnectorState {
     }
 }
 
-/// Connects to a peer and says who is there; as the lower node it returns the connection.
+/// Connects to a peer and sends the preamble. Returns the connection if this node has the lower ID; otherwise this is a knock.
 async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<Option<Wire<TcpStream>>, DialError> {
     let config = &shared.config;
     let purpose = if config.node < peer { Purpose::Session } else { Purpose::Knock };
@@ -254,11 +252,11 @@ async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<Option<Wir
     let cluster = cluster_number(&config.cluster);
     wire.write_all(&Preamble { purpose, from: config.node, to: peer, cluster }.encode()).await?;
     wire.flush().await?;
-    // Who is not believed hears it here: the peer looks at our certificate after we have looked at its own.
+    // A rejection of our certificate surfaces on this read, because the server verifies it after our side of the handshake is done.
     let verdict = wire.read_u8().await.map_err(of_tls);
     if let Some(turned) = Turned::of(verdict?) {
         return Err(match Twin::read(&mut wire).await {
-            // A knock of this life may come late, when it is connected.
+            // A delayed knock can arrive after this process has connected, so the reported duplicate may be this process itself.
             Ok(twin) if twin.boot != config.boot => DialError::Twin(twin.address),
             Ok(_) | Err(_) => DialError::Turned(turned.to_string().into()),
         });
@@ -272,7 +270,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Connects to a peer. While a cluster changes over to TLS, some of its nodes may not speak it yet.
+/// Connects to a peer. In `TlsMode::Both`, falls back to plaintext for peers that have not migrated to TLS yet.
 async fn reach(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<Wire<TcpStream>, DialError> {
     let stream = connect(address).await?;
     let Some(tls) = tls.filter(|tls| tls.of_nodes() != TlsMode::Off) else { return Ok(Wire::Plain(stream)) };
@@ -285,12 +283,12 @@ async fn reach(tls: Option<&Tls>, peer: NodeId, address: &str) -> Result<Wire<Tc
     }
 }
 
-/// An error, as one of TLS where it is.
+/// Converts an I/O error, using `DialError::Tls` if TLS caused it.
 fn of_tls(error: io::Error) -> DialError {
     tls::in_words(&error).map_or(DialError::Io(error), DialError::Tls)
 }
 
-/// Whether both speak TLS, and one does not believe the other.
+/// Returns true if both ends support TLS but one rejected the other's certificate.
 fn is_of_certificates(error: &io::Error) -> bool {
     let said: Option<&rustls::Error> = error.get_ref().and_then(|said| said.downcast_ref());
     said.is_some_and(|said| matches!(said, rustls::Error::InvalidCertificate(_) | rustls::Error::AlertReceived(_)))
@@ -299,12 +297,12 @@ fn is_of_certificates(error: &io::Error) -> bool {
 fn hand_over(shared: &Shared, wire: Wire<TcpStream>, peer: NodeId, is_server: bool) {
     if let Some(sessions) = shared.sessions() {
         let stream = PeerStream::new(wire, peer, is_server);
-        // While `sessions` restarts the connection is dropped, and dialled again.
+        // If `sessions` is restarting, the connection is dropped and dialled again later.
         let _ = sessions.cast(NodeServerMessage::ConnectionOpenedExternal { stream, is_server });
     }
 }
 
-/// Takes connections, a bounded number at a time until they have said who they are.
+/// Accepts connections, limiting how many may be waiting to identify themselves.
 async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<ConnectorMessage>) {
     let arrivals = Arc::new(Semaphore::new(PEER_ARRIVALS_MAX));
     loop {
@@ -312,7 +310,7 @@ async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<Conne
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a peer's connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a peer connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             }
@@ -322,16 +320,16 @@ async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<Conne
             let welcoming = welcome(stream, &shared, &connector);
             match tokio::time::timeout(DIAL_DEADLINE, welcoming).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error @ DialError::Tls(_))) => tracing::warn!(%from, %error, "a node was turned away"),
-                Ok(Err(error)) => tracing::debug!(%from, %error, "a connection was not welcomed"),
-                Err(_) => tracing::debug!("a connection did not say who it is in time"),
+                Ok(Err(error @ DialError::Tls(_))) => tracing::warn!(%from, %error, "rejected a connection from a node"),
+                Ok(Err(error)) => tracing::debug!(%from, %error, "incoming peer connection failed"),
+                Err(_) => tracing::debug!("timed out waiting for the preamble of a peer connection"),
             }
             drop(permit);
         });
     }
 }
 
-/// Greets who comes, in TLS where it speaks that; otherwise says why not.
+/// Performs the TLS handshake if the client starts one. Returns the stream as the inner `Err` if it is plaintext and TLS is required.
 async fn greet(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<Wire<TcpStream>, TcpStream>, DialError> {
     stream.set_nodelay(true)?;
     let Some(tls) = tls.filter(|tls| tls.of_nodes() != TlsMode::Off) else { return Ok(Ok(Wire::Plain(stream))) };
@@ -344,7 +342,7 @@ async fn greet(tls: Option<&Tls>, stream: TcpStream) -> Result<Result<Wire<TcpSt
     Ok(if tls.of_nodes() == TlsMode::Only { Err(stream) } else { Ok(Wire::Plain(stream)) })
 }
 
-/// Hears who is there and lets it in, or says why not.
+/// Reads and validates the preamble of an incoming connection, then accepts it or responds with a rejection code.
 async fn welcome(stream: TcpStream, shared: &Shared, connector: &Own<ConnectorMessage>) -> Result<(), DialError> {
     let mut wire = match greet(shared.config.tls.as_ref(), stream).await? {
         Ok(wire) => wire,
@@ -360,14 +358,14 @@ async fn welcome(stream: TcpStream, shared: &Shared, connector: &Own<ConnectorMe
     if let Some(twin) = twin_of(shared, preamble.from).await {
         wire.write_all(&twin.encode()).await?;
         wire.flush().await?;
-        tracing::warn!(node = %preamble.from, runs_at = twin.address, "a second process of a node was turned away");
+        tracing::warn!(node = %preamble.from, runs_at = twin.address, "rejected a second process with the same node ID");
         return Ok(());
     }
     wire.write_u8(0).await?;
     wire.flush().await?;
     match preamble.purpose {
         Purpose::Session => hand_over(shared, wire, preamble.from, true),
-        // A connector that ended dials when it starts again.
+        // If the connector has stopped, it dials anyway when it restarts.
         Purpose::Knock => drop(connector.cast(ConnectorMessage::Knocked(preamble.from))),
     }
     Ok(())
@@ -377,22 +375,22 @@ async fn turn_away(mut wire: Wire<TcpStream>, turned: Turned) -> Result<(), Dial
     wire.write_u8(turned as u8).await?;
     wire.flush().await?;
     let from = wire.stream().peer_addr().map_or_else(|_| String::new(), |from| from.to_string());
-    tracing::warn!(from, reason = turned.of_us(), "a node was turned away");
+    tracing::warn!(from, reason = turned.of_us(), "rejected a connection from a node");
     Ok(())
 }
 
-/// A certificate names its node, and the node may say nothing else of itself.
+/// Checks that the peer's certificate, if any, matches the node ID in the preamble.
 fn prove(shared: &Shared, wire: &Wire<TcpStream>, preamble: Preamble) -> Result<Preamble, Turned> {
     let (Some(tls), Some(certificate)) = (&shared.config.tls, wire.certificate()) else { return Ok(preamble) };
     if tls.names(certificate, preamble.from) { Ok(preamble) } else { Err(Turned::WrongCertificate) }
 }
 
-/// The process that is connected as this node and lives; `None` once another may take its place.
+/// Probes the process already connected as `node`. Returns it if it is alive, or `None` once the new connection may replace it.
 async fn twin_of(shared: &Shared, node: NodeId) -> Option<Twin> {
     let mut sign = shared.links.probe(node);
     let mut answered = None;
     loop {
-        // Whoever is connected with another folder is not the node, and keeps it from nothing.
+        // A connected process whose handshake was rejected (it has another data directory) must not lock out the real node.
         let route = shared.route(node).filter(|_| shared.links.accepts(node));
         match Arrival::of(route.is_some(), answered.is_some()) {
             Arrival::Welcome => return None,
@@ -401,7 +399,7 @@ async fn twin_of(shared: &Shared, node: NodeId) -> Option<Twin> {
         }
         tokio::select! {
             biased;
-            // A link that restarts hears from whoever comes.
+            // If the peer link restarts, the probe is dropped and the new connection is accepted.
             boot = &mut sign => answered = Some(boot.ok()?),
             () = tokio::time::sleep(ARRIVAL_POLL) => {}
         }

@@ -1,9 +1,9 @@
-//! `gateway`: the one actor of a node that other nodes can reach.
+//! The `gateway` actor, the only actor of a node that other nodes can reach.
 //!
-//! Parent: `links`. It receives frames of all peers and hands each to its peer-link; it sends nothing. A restart loses
-//! the frames in its mailbox; peers find the new one through the process group.
+//! Parent: `links`. It receives frames from all peers and forwards each to its peer link. A restart loses the frames in its mailbox. Peers
+//! discover the new gateway through the process group.
 //!
-//! On the wire a frame is a cast with the header as its metadata and the payload as its argument, both moved.
+//! On the wire, a frame is a cast with the header as its metadata and the payload as its argument. Neither is copied.
 
 use bytes::Bytes;
 use ractor::message::{BoxedDowncastErr, SerializedMessage};
@@ -15,12 +15,11 @@ use crate::links::Links;
 /// The process group of all gateways.
 pub(super) const GROUP: &str = "millpond-gateways";
 
-/// What a gateway is sent.
+/// A message to a gateway.
 #[derive(Debug)]
 pub(super) enum GatewayMessage {
-    /// A frame.
     Frame(Frame),
-    /// Something no node of this version sends.
+    /// A message that nodes of this version never send.
     Unknown,
 }
 
@@ -40,7 +39,7 @@ impl ractor::Message for GatewayMessage {
         }
     }
 
-    /// Never fails: ractor drops what does not deserialize without a trace.
+    /// Never fails, because ractor silently drops messages that fail to deserialize.
     fn deserialize(message: SerializedMessage) -> Result<Self, BoxedDowncastErr> {
         Ok(match message {
             SerializedMessage::Cast { args, metadata: Some(header), .. } => {
@@ -80,7 +79,7 @@ impl Actor for GatewayActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             GatewayMessage::Frame(frame) => links.frame(frame),
-            // An empty header is counted and named like any other that does not decode.
+            // Pass on an empty header, so that the message is counted and logged like any malformed frame.
             GatewayMessage::Unknown => links.frame(Frame { header: Bytes::new(), payload: Bytes::new() }),
         }
         Ok(())
@@ -100,14 +99,14 @@ mod tests {
         let frame = Frame { header: Bytes::from_static(b"header"), payload };
         let message = GatewayMessage::Frame(frame).serialize().unwrap();
         let GatewayMessage::Frame(back) = GatewayMessage::deserialize(message).unwrap() else {
-            panic!("a frame came back as something else");
+            panic!("a frame should deserialize as a frame");
         };
         assert_eq!((back.payload.as_ptr(), back.payload.len()), (at, 100_000));
         assert_eq!(back.header, "header");
     }
 
     #[test]
-    fn what_is_no_frame_is_not_lost_in_silence() {
+    fn message_that_is_not_a_frame_deserializes_as_unknown() {
         let message = SerializedMessage::Cast { variant: String::new(), args: vec![], metadata: None };
         assert!(matches!(GatewayMessage::deserialize(message), Ok(GatewayMessage::Unknown)));
     }

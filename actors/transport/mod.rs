@@ -1,27 +1,26 @@
-//! The transport between nodes in production: ractor_cluster, and what it lacks.
+//! The production transport between nodes, built on ractor_cluster.
 //!
-//! ractor_cluster gives sessions over TCP, a handshake with a cookie, and actors that stand for remote ones. It has no
-//! redialling, no deadlines, no sign that a peer stopped, and lets two connections of one pair draw lots. So:
+//! ractor_cluster provides TCP sessions, a cookie handshake and proxies for remote actors. It has no reconnects, no timeouts and no way to
+//! detect a paused peer, and it picks arbitrarily between two connections of the same pair of nodes. This module fills those gaps:
 //!
-//! - `gateway` is the one actor of a node that others can reach. A frame is a cast to the peer's gateway;
-//! - `sessions` stands where ractor_cluster's own node server would: it accepts sessions of known peers only, the newest
-//!   one of a peer wins, and a session that does not finish its handshake in time is stopped;
-//! - `connector` listens and dials. Of two nodes the lower one dials; the higher one knocks, which asks to be dialled
-//!   now. Before a connection becomes a session, a preamble says who is there and of which cluster;
-//! - a process that comes as a node that is connected waits until that one answers a heartbeat, and is then told that it is a twin,
-//!   or until that one is gone;
-//! - a connection is closed when a write makes no progress, or nothing is read, for too long ([`stream`]), when the link
-//!   suspects the peer, and when the peer is no longer one.
+//! - `gateway` is the only actor of a node that other nodes can reach. A frame is a cast to the peer's gateway.
+//! - `sessions` replaces ractor_cluster's node server. It accepts only known peers, keeps the newest session of each, and stops sessions
+//!   whose handshake times out.
+//! - `connector` listens and dials. The node with the lower ID opens the session. The other node can only "knock": it connects briefly to
+//!   request an immediate dial. Each connection starts with a preamble that identifies the node and its cluster.
+//! - If a process connects with the ID of an already connected node, it waits. It is rejected as a duplicate if the existing process
+//!   responds to a heartbeat, and accepted if the existing connection is lost.
+//! - A connection is closed if a read or write stalls for too long ([`stream`]), if the link suspects the peer, or if the peer is removed.
 //!
-//! Who the peers are is asked of [`Links`], which follows the cluster. A node that joins is turned away until its peers
-//! know it and dials on meanwhile; whoever learns of the other dials or knocks at once.
+//! The peer set comes from [`Links`], which tracks cluster membership. A joining node is rejected until its peers know about it, and keeps
+//! retrying. A node dials or knocks as soon as it learns of a new peer.
 //!
-//! A cast to a remote actor says Ok also when the peer is stopped or gone: nothing here tells a caller that a frame
-//! arrived, the link finds out. The cookie keeps clusters apart; it does not keep anybody out. TLS does: both ends show a
-//! certificate, which must name the node that the preamble names. A cluster changes over to it node by node; meanwhile a node
-//! dials in TLS first, and plain where the other one does not speak it.
+//! A cast to a remote actor returns `Ok` even if the peer is paused or down, so the transport never confirms delivery; the link layer
+//! detects loss. The cookie prevents accidental connections between clusters and is not a security measure. TLS is: both ends present a
+//! certificate, which must match the node in the preamble. A cluster can migrate to TLS one node at a time. During the migration, a node
+//! tries TLS first and falls back to plaintext if the peer does not support it.
 //!
-//! One node per process: ractor's process groups and actor ids are the process's own.
+//! Only one node can run per process, because ractor's process groups and actor IDs are global.
 
 mod connector;
 mod gateway;
@@ -52,47 +51,43 @@ use connector::{ConnectorActor, ConnectorMessage};
 use gateway::{GatewayActor, GatewayMessage};
 use sessions::{SessionsActor, SessionsArguments};
 
-/// Why a session ends whose peer is no longer one.
-const NO_PEER: &str = "the node there is no peer any more";
+/// The reason given when closing the session of a removed peer.
+const NO_PEER: &str = "the node is no longer a peer";
 
-/// Where a node is reached and how it speaks to others.
+/// The transport's identity, listen address and security settings.
 #[derive(Clone, Debug)]
 pub struct TransportConfig {
-    /// This node.
     pub node: NodeId,
-    /// This life of its process.
+    /// The boot number of this process.
     pub boot: Boot,
-    /// The cluster's name; nodes of another one are turned away.
+    /// The cluster name. Nodes of other clusters are rejected.
     pub cluster: String,
-    /// The same on all nodes of the cluster.
+    /// Must be the same on all nodes of the cluster.
     pub cookie: String,
-    /// Where to listen.
     pub listen: SocketAddr,
-    /// For jitter between dials.
+    /// Provides jitter for the reconnect backoff.
     pub random: Arc<dyn Random>,
-    /// What TLS is spoken with, where it is.
     pub tls: Option<Tls>,
 }
 
-/// A way to a peer's gateway.
+/// The session and remote gateway through which a peer is reached.
 #[derive(Clone, Debug)]
 struct Route {
     session: ActorRef<NodeSessionMessage>,
     gateway: ActorRef<GatewayMessage>,
-    /// Where the peer is.
     address: String,
-    /// When it was there.
+    /// When the route was established.
     since: Instant,
 }
 
-/// What the three actors share: ways out for frames, and the place of the sessions actor. Written when a connection
-/// comes or goes.
+/// State shared by the three transport actors: the routes to peers and the current `sessions` actor. Written when a connection opens or
+/// closes.
 struct Shared {
     config: TransportConfig,
     links: Links,
     routes: RwLock<BTreeMap<NodeId, Route>>,
     sessions: RwLock<Option<ActorRef<NodeServerMessage>>>,
-    /// Numbers sessions within the process, over restarts of `sessions`: remote actors are told apart by it.
+    /// The next session number. It identifies a session's remote actors, so it must stay unique across restarts of `sessions`.
     session_number: AtomicU64,
 }
 
@@ -119,7 +114,7 @@ impl Shared {
         self.sessions.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Closes the connections to nodes that are no peers any more.
+    /// Closes the connections to nodes that are no longer peers.
     fn part_with_strangers(&self) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
         for (_, route) in routes.iter().filter(|(node, _)| !self.links.knows(**node)) {
@@ -132,15 +127,15 @@ impl PeerLink for Shared {
     fn send(&self, to: NodeId, frame: Frame) {
         let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(route) = routes.get(&to) {
-            // A session that just ended takes nothing; the frame is lost as on any network.
+            // If the session just ended, the frame is lost, as it can be on any network.
             let _ = route.gateway.cast(GatewayMessage::Frame(frame));
         }
     }
 
     fn reconnect(&self, peer: NodeId) {
-        // One that is younger than the silence has taken the place of the one that was silent.
+        // Keep a connection that is newer than the suspicion timeout: it has already replaced the silent one.
         if let Some(route) = self.route(peer).filter(|route| route.since.elapsed() > LINK_SUSPECT_AFTER) {
-            route.session.stop(Some("the peer is silent".to_owned()));
+            route.session.stop(Some("the peer is not responding".to_owned()));
         }
     }
 }
@@ -154,7 +149,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// The transport that gives what arrives to `links`. Nothing runs before the children of [`Self::specs`] do.
+    /// Creates a transport that delivers incoming frames to `links`. It is inactive until the actors from [`Self::specs`] start.
     pub fn new(config: TransportConfig, tree: &TreeHandle, links: &Links) -> Self {
         let shared = Shared {
             config,
@@ -167,12 +162,12 @@ impl Transport {
         Self { shared: Arc::new(shared), connector, tree: tree.clone() }
     }
 
-    /// The way out for `Env`.
+    /// Returns the frame sender for `Env`.
     pub fn peers(&self) -> Arc<dyn PeerLink> {
         Arc::clone(&self.shared) as Arc<dyn PeerLink>
     }
 
-    /// The children of the supervisor `links`, to be started in this order.
+    /// Returns the child specs for the `links` supervisor, in start order.
     pub fn specs(&self) -> Vec<ChildSpec> {
         let links = self.shared.links.clone();
         let gateway =

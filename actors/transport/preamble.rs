@@ -1,11 +1,11 @@
-//! What a node says first on a connection to another, and the one byte it hears back, before ractor_cluster speaks.
+//! The preamble that opens a connection between nodes, and its one-byte response. Both precede the ractor_cluster handshake.
 //!
 //! ```text
 //! preamble   "MLPD" (4), version u8 (1), purpose u8 (0 session, 1 knock), from u64, to u64, cluster u64;
 //!            integers little-endian, 30 bytes; `cluster` is the XXH3 of the cluster's name
-//! verdict    u8: 0 welcome, otherwise why not
-//! twin       after "it does not know this node", or not at all: another process of the node is connected; its boot u64, the length of
-//!            its address u8, its address
+//! response   u8: 0 if accepted, otherwise a rejection code
+//! duplicate  follows the `UnknownNode` code only if another process with this node ID is connected:
+//!            its boot number u64, address length u8, address
 //! ```
 
 use std::io;
@@ -18,19 +18,18 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAGIC: [u8; 4] = *b"MLPD";
 const VERSION: u8 = 1;
 
-/// Bytes of a preamble.
 pub(super) const PREAMBLE_BYTES: usize = 30;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To become a session.
+    /// Opens a session.
     Session,
-    /// To ask for one: the other node dials.
+    /// Asks the other node to dial back and open a session.
     Knock,
 }
 
-/// Who is there.
+/// The first message on a connection. Identifies both nodes and the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Preamble {
     pub(super) purpose: Purpose,
@@ -39,47 +38,45 @@ pub(super) struct Preamble {
     pub(super) cluster: u64,
 }
 
-/// Why a connection was turned away.
+/// The reason a connection was rejected. The error messages are worded for the rejected node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum Turned {
-    /// Not a preamble of this version.
-    #[error("it does not speak this version of millpond")]
+    /// The preamble is malformed or has an unsupported version.
+    #[error("the peer uses an incompatible protocol version")]
     Version = 1,
-    /// The address belongs to another node.
-    #[error("another node answers at this address")]
+    #[error("a different node is listening at this address")]
     WrongNode = 2,
-    /// Another cluster.
-    #[error("it belongs to a cluster of another name")]
+    #[error("the peer belongs to a cluster with a different name")]
     WrongCluster = 3,
-    /// A node that is no peer there, or not yet.
-    #[error("it does not know this node")]
+    /// The connecting node is not, or not yet, in the receiver's peer set.
+    #[error("the peer does not know this node")]
     UnknownNode = 4,
-    /// A dial from the node that should knock, or the reverse.
-    #[error("it expects to be called the other way round")]
+    /// The node with the higher ID dialled, or the one with the lower ID knocked.
+    #[error("the peer expects the connection in the opposite direction")]
     WrongWay = 5,
-    /// A plain connection where every node speaks TLS.
-    #[error("it speaks TLS alone: give this node a `[tls]` table")]
+    /// A plaintext connection to a node that requires TLS.
+    #[error("the peer requires TLS: add a `[tls]` table to this node's configuration")]
     Plain = 6,
-    /// Who dials has the certificate of somebody else.
-    #[error("the certificate that it was shown is not that of this node")]
+    /// The connecting node presented another node's certificate.
+    #[error("this node's certificate does not match its node ID")]
     WrongCertificate = 7,
 }
 
 impl Turned {
-    /// The same as the node says it that turns another away.
+    /// Returns the reason worded for the log of the rejecting node.
     pub(super) const fn of_us(self) -> &'static str {
         match self {
-            Self::Version => "it does not speak this version of millpond",
-            Self::WrongNode => "it looks for another node",
-            Self::WrongCluster => "it belongs to a cluster of another name",
-            Self::UnknownNode => "this node does not know it",
-            Self::WrongWay => "it should have been called instead",
-            Self::Plain => "it does not speak TLS, and every node must: give it a `[tls]` table",
-            Self::WrongCertificate => "its certificate is not that of the node that it says it is",
+            Self::Version => "the peer uses an incompatible protocol version",
+            Self::WrongNode => "the peer expected a different node at this address",
+            Self::WrongCluster => "the peer belongs to a cluster with a different name",
+            Self::UnknownNode => "the peer is unknown to this node",
+            Self::WrongWay => "the peer connected in the wrong direction",
+            Self::Plain => "TLS is required but the peer does not use it: add a `[tls]` table to its configuration",
+            Self::WrongCertificate => "the peer's certificate does not match the node ID it claims",
         }
     }
 
-    /// Reads a verdict; a number this version does not know is a version problem.
+    /// Decodes the response byte. Returns `None` if the connection was accepted. An unknown code counts as a version mismatch.
     pub(super) const fn of(verdict: u8) -> Option<Self> {
         match verdict {
             0 => None,
@@ -94,7 +91,7 @@ impl Turned {
     }
 }
 
-/// Another process that is connected as the same node.
+/// Another process that is already connected with the same node ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Twin {
     pub(super) boot: Boot,
@@ -102,14 +99,14 @@ pub(super) struct Twin {
 }
 
 impl Twin {
-    /// The verdict, and what follows it. Builds that do not know of twins read the verdict alone.
+    /// Encodes the `UnknownNode` code followed by the duplicate's details. Older builds read only the code.
     pub(super) fn encode(&self) -> Vec<u8> {
         let address = &self.address.as_bytes()[..self.address.len().min(usize::from(u8::MAX))];
-        let length = u8::try_from(address.len()).expect("it was cut");
+        let length = u8::try_from(address.len()).expect("the address was truncated to 255 bytes");
         [&[Turned::UnknownNode as u8][..], &self.boot.0.to_le_bytes(), &[length], address].concat()
     }
 
-    /// Reads what follows the verdict.
+    /// Reads the details that follow the response byte.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let boot = Boot(from.read_u64_le().await?);
         let mut address = vec![0; usize::from(from.read_u8().await?)];
@@ -118,7 +115,7 @@ impl Twin {
     }
 }
 
-/// The number that stands for a cluster's name.
+/// Hashes a cluster name for the preamble.
 pub(super) fn cluster_number(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }
@@ -162,7 +159,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn a_preamble_reads_back(from: u64, to: u64, cluster: u64, knock: bool) {
+        fn preamble_round_trips(from: u64, to: u64, cluster: u64, knock: bool) {
             let purpose = if knock { Purpose::Knock } else { Purpose::Session };
             let preamble = Preamble { purpose, from: NodeId(from), to: NodeId(to), cluster };
             prop_assert_eq!(Preamble::decode(&preamble.encode()), Ok(preamble));
@@ -175,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_twin_reads_back_behind_a_verdict_that_every_build_knows() {
+    async fn duplicate_process_round_trips_after_a_backward_compatible_code() {
         let twin = Twin { boot: Boot(u64::MAX - 1), address: "10.0.0.5:3101".to_owned() };
         let written = twin.encode();
         assert_eq!(Turned::of(written[0]), Some(Turned::UnknownNode));
@@ -186,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn each_verdict_reads_back() {
+    fn rejection_codes_round_trip() {
         let of_tls = [Turned::Plain, Turned::WrongCertificate];
         let others = [Turned::Version, Turned::WrongNode, Turned::WrongCluster, Turned::UnknownNode, Turned::WrongWay];
         for turned in others.into_iter().chain(of_tls) {

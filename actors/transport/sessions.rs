@@ -1,11 +1,11 @@
-//! `sessions`: stands where ractor_cluster's node server would, for sessions of known peers.
+//! The `sessions` actor, which replaces ractor_cluster's node server and accepts only known peers.
 //!
-//! Parent: `links`. It receives connections from the connector, word of the sessions' handshakes from the sessions, and
-//! the gateways' comings and goings from the process group; it publishes the way to each peer's gateway and tells the
-//! connector when it is lost. A restart ends all sessions, which are dialled again.
+//! Parent: `links`. It receives connections from the connector, handshake progress from the sessions, and gateway changes from the process
+//! group. It publishes the route to each peer's gateway and notifies the connector when a route is lost. A restart closes all sessions,
+//! which are then redialled.
 //!
-//! A session's peer is named three times: by the preamble, by the name in the handshake, and by each frame's header.
-//! The first two must agree here; the link holds the third against itself.
+//! A peer identifies itself three times: in the preamble, in the session handshake, and in each frame header. This actor checks that the
+//! first two match. The link checks the third.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -26,10 +26,10 @@ use super::stream::parse_label;
 use super::{NO_PEER, Route, Shared};
 use crate::supervision::Address;
 
-/// The envelope of ractor_cluster around a frame's header and payload.
+/// The allowance for ractor_cluster's envelope around a frame's header and payload.
 const ENVELOPE_BYTES_MAX: u64 = 4 << 10;
 
-/// ractor_cluster's name of a node, which it does not export: it is handed over as bytes.
+/// Mirrors ractor_cluster's node name message, which is not exported. It is converted by encoding and decoding it.
 #[derive(Clone, PartialEq, Message)]
 struct NodeName {
     #[prost(string, tag = "1")]
@@ -50,7 +50,7 @@ fn session_name(node: NodeId, boot: Boot) -> String {
     format!("millpond-{node}-{boot}")
 }
 
-/// The node and boot in a session's name.
+/// Parses the node ID and boot number from a session name.
 fn parse_name(name: &str) -> Option<(NodeId, Boot)> {
     let (node, boot) = name.strip_prefix("millpond-")?.split_once('-')?;
     Some((NodeId(node.parse().ok()?), Boot(boot.parse().ok()?)))
@@ -59,10 +59,9 @@ fn parse_name(name: &str) -> Option<(NodeId, Boot)> {
 fn own_name<M: Message + Default>(node: NodeId, boot: Boot) -> M {
     let name = session_name(node, boot);
     let message = NodeName { connection_string: name.clone(), name, flags: Some(NodeFlags { version: 1 }) };
-    M::decode(message.encode_to_vec().as_slice()).expect("the fields are those of ractor_cluster's own message")
+    M::decode(message.encode_to_vec().as_slice()).expect("the fields match ractor_cluster's message")
 }
 
-/// What `sessions` starts from.
 #[derive(Clone)]
 pub(super) struct SessionsArguments {
     pub(super) shared: Arc<Shared>,
@@ -73,9 +72,9 @@ pub(super) struct SessionsActor;
 
 struct Session {
     actor: ActorRef<NodeSessionMessage>,
-    /// What tells its remote actors from those of other sessions.
+    /// Distinguishes this session's remote actors from those of other sessions.
     number: u64,
-    /// Whom the preamble named.
+    /// The node ID from the preamble.
     peer: NodeId,
     address: String,
     boot: Option<Boot>,
@@ -106,7 +105,7 @@ impl Actor for SessionsActor {
         arguments: SessionsArguments,
     ) -> Result<SessionsState, ActorProcessingErr> {
         ractor::pg::monitor(GROUP.to_owned(), myself.get_cell());
-        // A life before this one took its sessions with it.
+        // The previous incarnation's sessions stopped with it.
         arguments.shared.routes.write().unwrap_or_else(PoisonError::into_inner).clear();
         for peer in arguments.shared.links.known().borrow().addresses().into_keys() {
             let _ = arguments.connector.cast(ConnectorMessage::Down(peer));
@@ -132,18 +131,18 @@ impl Actor for SessionsActor {
                 } else {
                     SessionCheckReply::OtherConnectionContinues
                 };
-                // A session that ended meanwhile does not listen.
+                // The session may have ended in the meantime.
                 let _ = reply.send(verdict);
             }
             NodeServerMessage::ConnectionAuthenticated(session) => state.authenticated(session),
             NodeServerMessage::ConnectionReady(session) => state.ready(session),
-            // Peers are never learnt from each other.
+            // Return no sessions, which disables ractor_cluster's peer discovery.
             NodeServerMessage::GetSessions(reply) => drop(reply.send(Default::default())),
             NodeServerMessage::ConnectionOpened { .. }
             | NodeServerMessage::SubscribeToEvents { .. }
             | NodeServerMessage::UnsubscribeToEvents(_)
             | NodeServerMessage::PortChanged { .. } => {
-                tracing::warn!("the session server was sent what it does not do")
+                tracing::warn!("the session server received an unsupported message")
             }
         }
         Ok(())
@@ -181,12 +180,12 @@ impl SessionsState {
         let label = stream.peer_label();
         let Some((peer, address)) = label.as_deref().and_then(parse_label) else { return };
         if !self.arguments.shared.links.knows(peer) {
-            // It was let in, or dialled, a moment before it ceased to be a peer.
+            // The peer was removed just after the connection was established.
             return;
         }
         let handshakes = self.sessions.values().filter(|session| session.peer == peer && !session.ready).count();
         if handshakes >= HANDSHAKES_PER_PEER_MAX {
-            tracing::warn!(%peer, handshakes, "a connection is dropped: too many have not finished their handshake");
+            tracing::warn!(%peer, handshakes, "dropped a connection: too many handshakes with this peer are in progress");
             return;
         }
         let config = &self.arguments.shared.config;
@@ -203,24 +202,24 @@ impl SessionsState {
                 let session = Session { actor, number, peer, address, boot: None, authenticated: false, ready: false };
                 self.sessions.insert(session.actor.get_id(), session);
             }
-            Err(error) => tracing::warn!(%peer, %error, "a session did not start"),
+            Err(error) => tracing::warn!(%peer, %error, "cannot start a peer session"),
         }
     }
 
-    /// The handshake named a peer: it must be the one the preamble named.
+    /// Checks that the name in the handshake matches the node ID from the preamble.
     fn named(&mut self, id: ActorId, name: &str) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match parse_name(name) {
             Some((node, boot)) if node == session.peer => session.boot = Some(boot),
             Some(_) | None => {
-                let why = format!("the node there calls itself {name:?}");
+                let why = format!("the peer identified itself with the unexpected name {name:?}");
                 self.arguments.shared.links.unconnected(session.peer, &why);
                 session.actor.stop(Some(why));
             }
         }
     }
 
-    /// Whether a node of that name may connect: a peer, and not an earlier life of one that is connected.
+    /// Returns true if the named node is a peer and no newer incarnation of it is connected.
     fn is_welcome(&self, name: &str) -> bool {
         let Some((node, boot)) = parse_name(name) else { return false };
         let newer = self.sessions.values().any(|session| {
@@ -229,14 +228,14 @@ impl SessionsState {
         self.arguments.shared.links.knows(node) && !newer
     }
 
-    /// The newest session of a peer wins: the one before is broken, or the peer would not have made another.
+    /// Closes the peer's older sessions. They must be broken, or the peer would not have opened a new one.
     fn authenticated(&mut self, id: ActorId) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         session.authenticated = true;
         let peer = session.peer;
         for (other, session) in &self.sessions {
             if *other != id && session.authenticated && session.peer == peer {
-                session.actor.stop(Some("a newer session took its place".to_owned()));
+                session.actor.stop(Some("replaced by a newer session".to_owned()));
             }
         }
     }
@@ -250,7 +249,7 @@ impl SessionsState {
         self.gateways_came(&gateways);
     }
 
-    /// Remote gateways appeared: each becomes the way to its peer, if its session is ready.
+    /// Publishes a route for each new remote gateway whose session is ready.
     fn gateways_came(&mut self, gateways: &[ActorCell]) {
         for gateway in gateways {
             let session = self.sessions.values().find(|session| session.ready && is_of(gateway, session.number));
@@ -260,13 +259,13 @@ impl SessionsState {
             let shared = &self.arguments.shared;
             shared.set_route(session.peer, Some(route));
             if !shared.links.knows(session.peer) {
-                // Asked after the route is there: who is removed later is parted with by the connector, which sees it.
+                // Checked after publishing the route, so that the connector sees the route and closes it if the peer is removed later.
                 session.actor.stop(Some(NO_PEER.to_owned()));
                 continue;
             }
             tracing::info!(peer = %session.peer, session = session.number, "connected");
             shared.links.opened(session.peer);
-            // The connector, if it is not there, asks for the routes when it starts.
+            // Safe to lose: the connector reads the routes when it starts.
             let _ = self.arguments.connector.cast(ConnectorMessage::Up(session.peer));
         }
     }
@@ -277,34 +276,34 @@ impl SessionsState {
         if session.ready {
             tracing::info!(peer = %session.peer, session = session.number, reason, "session ended");
         } else {
-            let hint = "the connection closed during the handshake: the cookie differs, or two nodes claim one id";
-            tracing::warn!(peer = %session.peer, reason = hint, "a peer is not connected");
+            let hint = "the connection closed during the handshake: the cookies differ, or two nodes have the same ID";
+            tracing::warn!(peer = %session.peer, reason = hint, "cannot establish a session with a peer");
             shared.links.unconnected(session.peer, hint);
         }
         if shared.route(session.peer).is_some_and(|route| route.session.get_id() == id) {
             shared.set_route(session.peer, None);
         }
         if self.sessions.values().any(|other| other.peer == session.peer) {
-            // The other one takes its place, or says when it ends.
+            // The other session either replaces this one or reports the peer as down when it ends.
             return;
         }
-        // The connector, if it is not there, asks for the routes when it starts.
+        // Safe to lose: the connector reads the routes when it starts.
         let _ = connector.cast(ConnectorMessage::Down(session.peer));
     }
 }
 
-/// Whether a gateway is reached through the session of that number.
+/// Returns true if a remote gateway belongs to the session with this number.
 fn is_of(gateway: &ActorCell, number: u64) -> bool {
     matches!(gateway.get_id(), ActorId::Remote { node_id, .. } if node_id == number)
 }
 
-/// Ends a session that has not exchanged its state with the peer in time.
+/// Stops a session if its handshake has not completed after `within`.
 fn stop_unless_ready(session: ActorRef<NodeSessionMessage>, within: Duration) {
     tokio::spawn(async move {
         tokio::time::sleep(within).await;
         let ready = ractor::call_t!(session, NodeSessionMessage::GetReadyState, 1_000);
         if !matches!(ready, Ok(true)) {
-            session.stop(Some("the handshake took too long".to_owned()));
+            session.stop(Some("the handshake timed out".to_owned()));
         }
     });
 }
@@ -314,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_name_reads_back() {
+    fn session_name_round_trips() {
         assert_eq!(parse_name(&session_name(NodeId(3), Boot(77))), Some((NodeId(3), Boot(77))));
         for strange in ["", "millpond-", "millpond-1", "millpond-x-1", "millpond-1-", "other-1-2"] {
             assert_eq!(parse_name(strange), None, "{strange}");

@@ -1,5 +1,5 @@
-//! A connection with deadlines: it fails when nothing is read, or a write makes no progress, for too long. Reads are
-//! buffered, since ractor_cluster asks for 8 KiB at a time. It does not know what travels.
+//! A peer connection with timeouts: a read or write fails if it makes no progress for too long. Reads are buffered, because ractor_cluster
+//! reads only 8 KiB at a time.
 
 use std::io;
 use std::pin::Pin;
@@ -15,10 +15,9 @@ use tokio::time::{Instant, Sleep};
 
 use crate::tls::Wire;
 
-/// Bytes read from the socket at once.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
-/// A connection that was let in, and the peer the preamble named.
+/// An established connection and the node ID from its preamble.
 pub(super) struct PeerStream {
     wire: Wire<TcpStream>,
     peer: NodeId,
@@ -26,7 +25,7 @@ pub(super) struct PeerStream {
 }
 
 impl PeerStream {
-    /// `accepted`: the peer has dialled, from a port that says nothing.
+    /// `accepted` is true for an incoming connection. Its source port is ephemeral, so it is left out of the address.
     pub(super) fn new(wire: Wire<TcpStream>, peer: NodeId, accepted: bool) -> Box<Self> {
         let address = wire.stream().peer_addr().map_or_else(
             |_| "an unknown address".to_owned(),
@@ -36,7 +35,7 @@ impl PeerStream {
     }
 }
 
-/// The peer and its address in the label of a stream.
+/// Parses the node ID and address from a stream's label.
 pub(super) fn parse_label(label: &str) -> Option<(NodeId, String)> {
     let (peer, address) = label.split_once(' ')?;
     Some((NodeId(peer.parse().ok()?), address.to_owned()))
@@ -59,7 +58,7 @@ impl ClusterBidiStream for PeerStream {
         }
     }
 
-    /// The peer's number and address: `sessions` reads them back.
+    /// Encodes the peer's node ID and address for `sessions` to parse.
     fn peer_label(&self) -> Option<String> {
         Some(format!("{} {}", self.peer, self.address))
     }
@@ -90,7 +89,7 @@ impl<S> Deadline<S> {
         match self.sleep.as_mut().poll(context) {
             Poll::Ready(()) => {
                 self.armed = false;
-                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is silent")))
+                Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer is not responding")))
             }
             Poll::Pending => Poll::Pending,
         }
@@ -132,7 +131,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_read_fails_and_a_late_byte_does_not() {
+    async fn idle_read_times_out_but_a_slow_one_does_not() {
         let (near, mut far) = tokio::io::duplex(64);
         let mut near = Deadline::new(near, PEER_READ_DEADLINE);
         for _ in 0..3 {
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_write_nobody_takes_fails() {
+    async fn stalled_write_times_out() {
         let (near, _far) = tokio::io::duplex(64);
         let mut near = Deadline::new(near, PEER_WRITE_DEADLINE);
         assert_eq!(near.write_all(&[0; 100]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);

@@ -1,7 +1,7 @@
-//! The transport between real processes on loopback: this test binary starts itself again as nodes.
+//! Tests of the transport between real processes on loopback. The test binary runs itself as the nodes.
 //!
-//! A child takes commands on its standard input, one per line, and says on its standard output what happens. The parent
-//! waits for lines, never for time alone.
+//! A child reads commands from stdin, one per line, and prints events to stdout. The parent synchronizes on these lines and never relies
+//! only on sleeping.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -25,11 +25,11 @@ use crate::supervision::{TreeIdentity, spawn_root};
 use tokio::sync::watch;
 
 const CONFIG: &str = "MILLPOND_TRANSPORT_CHILD";
-/// Stands for the address of a node that a child is not configured with.
+/// A placeholder address for a node that is missing from a child's configuration.
 const NOT_CONFIGURED: &str = "-";
 const MIB: u64 = 1 << 20;
 
-/// Draws from a counter; jitter needs no more.
+/// A counter as the source of randomness, which is enough for jitter.
 #[derive(Debug, Default)]
 struct Counted(AtomicU64);
 
@@ -39,7 +39,7 @@ impl Random for Counted {
     }
 }
 
-/// Says what happens; counts the bytes of Raft messages; echoes appends.
+/// A handler that prints events, counts the bytes of Raft messages, and echoes `Append` requests.
 struct Speaking {
     received: Arc<AtomicU64>,
 }
@@ -100,7 +100,7 @@ impl Inbound for Speaking {
     }
 }
 
-/// Not a test of its own: what a child process runs.
+/// The entry point of a child process, not a real test.
 #[test]
 fn transport_child() {
     let Ok(config) = std::env::var(CONFIG) else { return };
@@ -148,7 +148,7 @@ async fn child(config: &str) {
     let board = watch::Sender::new(Arc::new(formed(node)));
     let (links_of, cluster, transport) = (links.clone(), board.subscribe(), transport.specs());
     let arguments = LinksArguments { links: links_of, env, inbound, cluster, transport };
-    // Said first: a peer that is there already may be connected before the root has been spawned.
+    // Print this first, because a running peer may connect before `spawn_root` returns.
     say("started");
     let _root = spawn_root(&tree.seat(SUPERVISOR, None), LinksActor, arguments).await.unwrap();
     let (lines, mut commands) = tokio::sync::mpsc::unbounded_channel();
@@ -197,11 +197,11 @@ async fn obey(
             say(&format!("idle {}", cpu() - before));
         }
         ["cpu"] => say(&format!("cpu {}", cpu())),
-        _ => panic!("what is {command:?}?"),
+        _ => panic!("unknown command {command:?}"),
     }
 }
 
-/// User and system time of this process in milliseconds.
+/// Returns the user and system CPU time of this process in milliseconds.
 fn cpu() -> u64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let after_name = stat.rsplit(") ").next().unwrap();
@@ -209,7 +209,7 @@ fn cpu() -> u64 {
     (fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()) * 10
 }
 
-/// Offers bulk faster than a link takes it, for ever, whether or not it gets anywhere.
+/// Sends bulk data forever, faster than the link can transmit it.
 async fn bulk(links: Links, peer: NodeId) {
     let message = Bytes::from(vec![1; 128 << 10]);
     loop {
@@ -220,7 +220,7 @@ async fn bulk(links: Links, peer: NodeId) {
     }
 }
 
-/// A node in a process of its own.
+/// A node running in a child process.
 struct Node {
     child: Child,
     commands: ChildStdin,
@@ -247,7 +247,7 @@ impl Node {
         let output = BufReader::new(child.stdout.take().unwrap());
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                // The test harness writes on the same line before the first word of the child.
+                // The test harness prints a prefix on the same line as the child's first output.
                 if let Some((_, said)) = line.split_once("@ ")
                     && send.send(said.to_owned()).is_err()
                 {
@@ -265,7 +265,7 @@ impl Node {
         writeln!(self.commands, "{command}").unwrap();
     }
 
-    /// Waits for a line that starts so, and returns it with how long it took.
+    /// Waits for a line with the prefix `start`. Returns the line and the time waited.
     fn hear(&mut self, start: &str, within: Duration) -> (String, Duration) {
         let began = Instant::now();
         loop {
@@ -275,9 +275,9 @@ impl Node {
                 Err(RecvTimeoutError::Timeout) => {
                     self.tell("reports");
                     let rest: Vec<String> = std::iter::from_fn(|| self.lines.recv_timeout(WAIT).ok()).collect();
-                    panic!("nothing said {start:?} within {within:?}, but {rest:#?}");
+                    panic!("expected {start:?} within {within:?}, got {rest:#?}");
                 }
-                Err(RecvTimeoutError::Disconnected) => panic!("a child ended before it said {start:?}"),
+                Err(RecvTimeoutError::Disconnected) => panic!("the child exited before printing {start:?}"),
             }
         }
     }
@@ -292,11 +292,11 @@ impl Node {
         self.ask(command, &word).rsplit(' ').next().unwrap().parse().unwrap()
     }
 
-    /// Waits until at least so many bytes of bulk came.
+    /// Waits until the node has received at least `bytes` of bulk data.
     fn wait_for_bytes(&mut self, bytes: u64, within: Duration) {
         let began = Instant::now();
         while self.ask_number("received") < bytes {
-            assert!(began.elapsed() < within, "bulk does not arrive");
+            assert!(began.elapsed() < within, "timed out waiting for bulk data");
         }
     }
 
@@ -304,15 +304,15 @@ impl Node {
         self.hear(&format!("changed {peer} Connected"), WAIT).1
     }
 
-    /// Waits until its last attempt to connect ended so.
+    /// Waits until the node's last connection error contains `why`.
     fn sees(&mut self, why: &str) {
         let began = Instant::now();
         while !self.ask("connection", "connection").contains(why) {
-            assert!(began.elapsed() < WAIT, "{why:?} is not seen");
+            assert!(began.elapsed() < WAIT, "timed out waiting for the error {why:?}");
         }
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -332,7 +332,7 @@ impl Node {
 
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Addresses on loopback that were free a moment ago.
+/// Returns loopback addresses with currently unused ports.
 fn addresses(count: usize) -> Vec<String> {
     let listeners: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect()
@@ -350,7 +350,7 @@ fn pair(addresses: &[String]) -> (Node, Node) {
 }
 
 #[test]
-fn three_processes_find_each_other_and_call() {
+fn three_processes_connect_and_exchange_calls() {
     let addresses = addresses(3);
     let mut nodes: Vec<Node> = (1..=3).map(|node| start(node, 1, &addresses)).collect();
     for (at, node) in nodes.iter_mut().enumerate() {
@@ -366,7 +366,7 @@ fn three_processes_find_each_other_and_call() {
 }
 
 #[test]
-fn a_killed_process_is_back_in_two_seconds_whichever_side_dials() {
+fn killed_process_reconnects_within_two_seconds_whichever_side_dials() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     for boot in 2..5 {
@@ -386,7 +386,7 @@ fn a_killed_process_is_back_in_two_seconds_whichever_side_dials() {
 }
 
 #[test]
-fn a_stopped_process_makes_nobody_grow_and_comes_back() {
+fn paused_peer_does_not_grow_memory_and_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     one.tell("bulk 2");
@@ -394,12 +394,12 @@ fn a_stopped_process_makes_nobody_grow_and_comes_back() {
     let before = one.resident_bytes();
     two.signal(Signal::STOP);
     one.hear("changed 2 Suspected", WAIT);
-    // It goes on being offered bulk for some seconds, in which nothing may be said.
+    // The sender keeps queueing bulk data for several seconds. It must report no events in that time.
     assert_eq!(one.lines.recv_timeout(Duration::from_secs(6)), Err(RecvTimeoutError::Timeout));
     let grown = one.resident_bytes().saturating_sub(before);
     assert!(grown < 64 * MIB, "the sender grew by {grown} bytes");
     two.signal(Signal::CONT);
-    // The one that was stopped may not have noticed any silence.
+    // Check the sender, because the paused node may not have noticed the outage.
     assert!(one.connected(2) < Duration::from_secs(3));
     let came = two.ask_number("received");
     two.wait_for_bytes(came + 64 * MIB, Duration::from_secs(30));
@@ -407,7 +407,7 @@ fn a_stopped_process_makes_nobody_grow_and_comes_back() {
 }
 
 #[test]
-fn a_stopped_dialler_comes_back_too() {
+fn paused_dialling_node_reconnects() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     one.signal(Signal::STOP);
@@ -420,21 +420,21 @@ fn a_stopped_dialler_comes_back_too() {
 }
 
 #[test]
-fn a_gateway_or_session_server_that_falls_is_replaced() {
+fn link_recovers_after_a_peer_link_or_connector_crash() {
     let addresses = addresses(2);
     let (mut one, mut two) = pair(&addresses);
     for actor in ["peer-link-2", "connector"] {
         assert_eq!(one.ask(&format!("crash {actor}"), "crashed"), "crashed");
         let began = Instant::now();
         while one.ask("call 2", "call") != "call answered 300000" {
-            assert!(began.elapsed() < WAIT, "the link does not heal after {actor} fell");
+            assert!(began.elapsed() < WAIT, "the link did not recover after {actor} crashed");
         }
         assert_eq!(two.ask("call 1", "call"), "call answered 300000");
     }
 }
 
 #[test]
-fn nodes_of_other_clusters_and_with_other_cookies_stay_apart_and_say_why() {
+fn wrong_cluster_name_or_cookie_is_rejected_with_a_reason() {
     let addresses = addresses(2);
     let _two = start(2, 1, &addresses);
     let why = |cluster: &str, cookie: &str| {
@@ -445,16 +445,16 @@ fn nodes_of_other_clusters_and_with_other_cookies_stay_apart_and_say_why() {
             if said != "connection None" {
                 return said;
             }
-            assert!(began.elapsed() < WAIT, "nobody says why");
+            assert!(began.elapsed() < WAIT, "no connection error was reported");
         }
     };
-    assert!(why("other", "cookie").contains("cluster of another name"));
+    assert!(why("other", "cluster with a different name").contains("cluster of another name"));
     assert!(why("test", "other").contains("cookie"));
 }
 
 const STRANGER: &str = "does not know this node";
 
-/// An address list in which a node finds itself alone.
+/// Returns an address list in which only `node` itself is configured.
 fn alone(node: usize, addresses: &[String]) -> Vec<String> {
     let own =
         |(at, address): (usize, &String)| if at + 1 == node { address.clone() } else { NOT_CONFIGURED.to_owned() };
@@ -462,7 +462,7 @@ fn alone(node: usize, addresses: &[String]) -> Vec<String> {
 }
 
 #[test]
-fn a_node_that_is_added_is_connected_whichever_side_dials() {
+fn added_node_connects_whichever_side_dials() {
     for (old, new) in [(1, 2), (2, 1)] {
         let addresses = addresses(2);
         let mut there = start(old, 1, &alone(usize::try_from(old).unwrap(), &addresses));
@@ -486,7 +486,7 @@ fn a_node_that_is_added_is_connected_whichever_side_dials() {
 }
 
 #[test]
-fn a_node_that_is_removed_is_parted_with_and_stays_away() {
+fn removed_node_is_disconnected_and_cannot_reconnect() {
     for (stays, goes) in [(1, 2), (2, 1)] {
         let addresses = addresses(2);
         let mut stayer = start(stays, 1, &alone(usize::try_from(stays).unwrap(), &addresses));
@@ -499,8 +499,8 @@ fn a_node_that_is_removed_is_parted_with_and_stays_away() {
         stayer.tell(&format!("remove {goes}"));
         stayer.hear(&format!("changed {goes} Closed"), WAIT);
         let unreachable = |node| format!("call failed Unreachable(NodeId({node}))");
-        assert!(stayer.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)), "it is no peer");
-        // Its session is ended by the other, before its own link has been without a word for long enough to suspect.
+        assert!(stayer.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)), "the removed node should be unreachable");
+        // The remaining node closes the session before the removed node's failure detector times out.
         goer.sees(STRANGER);
         goer.hear(&format!("changed {stays} Suspected"), WAIT);
         stayer.ask("crash connector", "crashed");
@@ -508,6 +508,6 @@ fn a_node_that_is_removed_is_parted_with_and_stays_away() {
         goer = start(goes, 2, &addresses);
         goer.sees(STRANGER);
         assert_eq!(stayer.ask("reports", "reports"), "reports []");
-        assert!(goer.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)), "it knows no way there");
+        assert!(goer.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)), "the removed node should have no route");
     }
 }
