@@ -1,8 +1,8 @@
-//! `audit`: keeps who changed what and who was refused, from where, as records of a tenant of its own. They are stored like all others
-//! and found with LogQL.
+//! `audit`: the audit log. Records changes and refused requests, with the caller and its address, in a dedicated tenant. Audit records are
+//! stored like any others and can be queried with LogQL.
 //!
-//! Parent: `node`. Listeners tell it what they answered; it sends its records to an ingester, together once a second, and again until
-//! they are stored. Refusals that are alike become one record. A restart loses what was told within the last second.
+//! Parent: `node`. Listeners report their responses to this actor. It sends the records to an ingester in one batch per second and retries
+//! until they are stored. Identical refusals are merged into one record. A restart loses the events of the last second.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,11 +20,11 @@ use crate::env::Env;
 use crate::ingest::{Content, Gate, Retries, Verdict};
 use crate::supervision::{Actor, ActorError, Address, Own};
 
-/// What a request did, or why it did nothing, as the answer to it carries it along.
+/// A response extension that describes what the request did, or why it did nothing.
 #[derive(Clone, Debug)]
 pub struct Did(pub Arc<str>);
 
-/// Who asked for what.
+/// The caller and the target of an audited request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Asked {
     who: String,
@@ -34,39 +34,38 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Somebody connected to the port of a protocol.
+    /// Describes a connection to an ingest protocol's port.
     pub fn to_send(protocol: &str, from: IpAddr) -> Self {
         Self { who: String::new(), from: Some(from), method: "CONNECT".to_owned(), path: protocol.to_owned() }
     }
 
-    /// An HTTP request. The caller has removed from `method` and `path` whatever may be a credential.
+    /// Describes an HTTP request. The caller must remove anything that could be a credential from `method` and `path`.
     pub fn of(method: &str, path: &str, from: Option<IpAddr>, who: &str) -> Self {
         let path = path.chars().take(limits::AUDIT_PATH_MAX).collect();
         Self { who: redact(who), from, method: method.to_owned(), path }
     }
 }
 
-/// What became of it.
+/// An audited request and its result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Outcome {
     asked: Asked,
     status: u16,
-    /// What was done, or why nothing was.
+    /// What the request did, or why it did nothing.
     said: String,
 }
 
-/// What the keeper is told.
 #[derive(Debug)]
 pub enum AuditMessage {
-    /// Something happened, at this time.
+    /// An event and its timestamp.
     Happened(i64, Outcome),
-    /// Send what there is.
+    /// Sends the pending events.
     Tick,
-    /// Whether what was sent is stored.
+    /// A batch was submitted. `false` means that it must be retried.
     Sent(bool),
 }
 
-/// The way to the keeper. Cheap to clone.
+/// A handle to the audit actor. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Audit {
     keeper: Address<AuditMessage>,
@@ -75,22 +74,20 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// The way to a keeper that sits there.
     pub fn new(keeper: Address<AuditMessage>, env: Env) -> Self {
         Self { keeper, env, waiting: Arc::default() }
     }
 
-    /// Where its keeper sits.
     pub fn keeper(&self) -> &Address<AuditMessage> {
         &self.keeper
     }
 
-    /// Somebody was refused, and why.
+    /// Records a refused request and the reason.
     pub fn refused(&self, asked: Asked, status: u16, why: &str) {
         self.tell(Outcome { asked, status, said: redact(why) });
     }
 
-    /// Something was asked for that operators want to know of later.
+    /// Records an audited request and its response.
     pub fn answered(&self, asked: Asked, response: &Response) {
         let said = response.extensions().get::<Did>().map_or_else(String::new, |did| redact(&did.0));
         self.tell(Outcome { asked, status: response.status().as_u16(), said });
@@ -101,33 +98,29 @@ impl Audit {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return;
         }
-        // A keeper that restarts has lost more than this.
+        // If the actor is restarting, this event is lost along with the other unsent ones.
         let _ = self.keeper.cast(AuditMessage::Happened(self.env.clock.now(), outcome));
     }
 }
 
-/// Keeps what it is told.
+/// The actor that writes audit records.
 #[derive(Debug)]
 pub struct Keeper;
 
-/// What a keeper starts with.
 #[derive(Clone, Debug)]
 pub struct KeeperArguments {
-    /// How others reach it.
     pub audit: Audit,
-    /// The way to the ingesters.
     pub gate: Gate,
-    /// The name of the node.
+    /// The node's name.
     pub node: String,
 }
 
-/// The state of a keeper.
 #[derive(Debug)]
 pub struct KeeperState {
     arguments: KeeperArguments,
-    /// What is not sent yet: when it happened first, and how often.
+    /// Unsent events, each with the timestamp of its first occurrence and a count.
     told: BTreeMap<Outcome, (i64, u64)>,
-    /// What is on its way, under a key by which it is stored once.
+    /// The batch being sent, with its idempotency key.
     sending: Option<(String, Bytes)>,
     under_way: bool,
     number: u64,
@@ -157,7 +150,7 @@ impl Actor for Keeper {
         match message {
             AuditMessage::Happened(at, outcome) => {
                 state.arguments.audit.waiting.fetch_sub(1, Ordering::Relaxed);
-                // What was done is told each time; of refusals that are alike, how many there were.
+                // Identical events are counted instead of being recorded separately.
                 let first = state.told.entry(outcome).or_insert((at, 0));
                 first.1 += 1;
                 if state.told.len() > limits::AUDIT_WAITING_MAX {
@@ -208,12 +201,12 @@ impl KeeperState {
                     | Verdict::TimedOut
                     | Verdict::Malformed(ProtocolError::TooFast { .. } | ProtocolError::NoRoom)
             );
-            // A life that ended does not want to know.
+            // The send fails only if this incarnation of the actor has stopped.
             let _ = myself.cast(AuditMessage::Sent(!again));
         });
     }
 
-    /// One record.
+    /// Formats an event as a JSON line.
     fn line(&self, Outcome { asked, status, said }: &Outcome, (at, times): (i64, u64)) -> String {
         let Asked { who, from, method, path } = asked;
         let from = from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());

@@ -1,4 +1,4 @@
-//! What tells an actor the time of day. The machine has one; the simulation has one for each node and lets it jump.
+//! The wall clock of actors. Production uses the system clock. The simulation gives each node its own clock and makes it jump.
 
 use std::fmt;
 
@@ -7,11 +7,11 @@ use millpond::time::Zone;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {
-    /// Nanoseconds since the Unix epoch. It may jump, also backwards.
+    /// Returns nanoseconds since the Unix epoch. The value may jump, including backwards.
     fn now(&self) -> i64;
 }
 
-/// The time zone of this machine; UTC if it has none.
+/// Returns the host's time zone, or UTC if it has none.
 pub fn local_zone() -> Zone {
     TimeZone::try_system().map_or(Zone::UTC, Zone::from)
 }

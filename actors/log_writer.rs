@@ -1,10 +1,11 @@
-//! `log-writer`: owns the node's one WAL and commits for all shards in groups.
+//! `log-writer`: owns the node's single WAL and performs group commits for all shards.
 //!
-//! Parent: `node`. It receives `Persist` from replicas, writes everything that is waiting in one vectored write and one
-//! sync on the log thread, and tells each replica what is durable. `Open` is a barrier: it answers with what the log
-//! holds after everything before it, and from then on completions of older incarnations of that replica are dropped.
-//! A restart loses nothing that was answered, but the WAL may hold what nobody was told of; therefore its panic, like
-//! a failed write or sync, ends the process, and recovery decides.
+//! Parent: `node`. It receives `Persist` from replicas, writes all queued operations with one vectored write and one sync on the WAL
+//! thread, and then acknowledges them. `Open` is a barrier: it returns the replica's Raft log as of all earlier messages, and from then on
+//! completions for older incarnations of that replica are dropped.
+//!
+//! A restart would lose nothing that was acknowledged, but the WAL may contain unacknowledged writes. So a panic in this actor, like a
+//! failed write or sync, exits the process, and recovery determines what is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,87 +24,70 @@ use crate::messages::ReplicaMessage;
 use crate::metrics::Metrics;
 use crate::supervision::{Actor, ActorError, Own};
 
-/// What a record of the WAL takes beside its payload, about.
+/// The approximate overhead of a WAL record, in addition to its payload.
 const RECORD_BYTES: usize = 64;
 
-/// What the log-writer does.
 pub enum LogWriterMessage {
-    /// Make this durable, then tell the replica `Persisted { number }`.
+    /// Makes `op` durable, then replies with `Persisted { number }`.
     Persist {
-        /// The group.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
-        /// The life of the replica that asks.
         incarnation: Incarnation,
-        /// What it calls this write.
+        /// The replica's identifier for this write.
         number: u64,
-        /// What to write.
         op: LogOp,
-        /// Whom to tell.
         reply: Own<ReplicaMessage>,
     },
-    /// A replica's actor starts: answer with what the log holds, and drop what its older lives still wait for.
+    /// Sent when a replica actor starts. Replies with the stored Raft log and drops pending requests of older incarnations.
     Open {
-        /// The group.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
-        /// Its new life.
         incarnation: Incarnation,
-        /// Whom to tell.
         reply: Own<ReplicaMessage>,
     },
-    /// Entries through this position live in a registered snapshot; the log may forget them.
+    /// Allows the WAL to discard entries that a registered snapshot covers.
     Trim {
-        /// The group.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
-        /// The last entry to forget.
+        /// The last entry to discard.
         through: Position,
     },
-    /// A replica is gone for good: forget its log. None of its lives runs any more.
+    /// Discards the Raft log of a permanently removed replica. No incarnation of the replica is running.
     Forget {
-        /// The group.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
     },
-    /// Read entries that are no longer in memory, for a slow follower.
+    /// Reads entries that are no longer in memory, for a slow follower.
     Read {
-        /// The group.
         shard: ShardId,
-        /// First index wanted.
         from: Index,
-        /// Last index wanted.
+        /// The last index to read, inclusive.
         through: Index,
-        /// Payload bytes at which to stop.
+        /// Reading stops at this many payload bytes.
         bytes_max: u64,
-        /// What the replica calls this read.
+        /// The replica's identifier for this read.
         number: u64,
-        /// Whom to tell.
         reply: Own<ReplicaMessage>,
     },
-    /// The log thread is back with the WAL.
+    /// The WAL thread finished a group commit and returns the WAL.
     Committed(Box<Committed>),
-    /// Try again what the full disk had no room for.
+    /// Retries the writes that were deferred because the disk was full.
     Retry,
 }
 
-/// What the log thread brings back.
+/// The result of a group commit, together with the WAL that it borrowed.
 pub struct Committed {
     wal: Wal,
     outcome: Result<Group, StorageError>,
     took: std::time::Duration,
 }
 
-/// What one group commit did.
+/// The effects of one group commit.
 #[derive(Default)]
 struct Group {
     bytes: u64,
     tellings: Vec<(Own<ReplicaMessage>, ShardId, Incarnation, Telling)>,
-    /// What the full disk had no room for, and what comes after it in the same logs.
+    /// Writes that did not fit on the full disk, and all later messages for the same shards.
     deferred: Vec<LogWriterMessage>,
     pinning: Vec<ShardId>,
     wal_bytes: u64,
@@ -117,32 +101,28 @@ enum Telling {
     Fetched(u64, Vec<Entry>),
 }
 
-/// Runs the node's WAL.
+/// The actor that owns the node's WAL.
 #[derive(Debug)]
 pub struct LogWriter;
 
-/// What a log-writer starts with.
 pub struct LogWriterArguments {
     /// The WAL, recovered and synced.
     pub wal: Wal,
-    /// Threads and the end of the process.
     pub env: Env,
-    /// Where room on the disk is published.
+    /// Used to publish the disk space status.
     pub board: Board,
-    /// Counters.
     pub metrics: Arc<Metrics>,
 }
 
-/// The state of a log-writer.
 pub struct LogWriterState {
-    /// `None` while the log thread has it.
+    /// `None` while a group commit is running on the WAL thread.
     wal: Option<Wal>,
     waiting: VecDeque<LogWriterMessage>,
-    /// What the full disk had no room for; tried again while consensus goes on.
+    /// Writes that did not fit on the full disk. They are retried while consensus continues.
     deferred: VecDeque<LogWriterMessage>,
-    /// A `Retry` is under way.
+    /// Whether a `Retry` is scheduled.
     retry_is_set: bool,
-    /// Tend the WAL although nothing is to be written: the disk was full, and may have room again.
+    /// Whether to run WAL maintenance even with nothing to write, because the disk was full and may have free space again.
     looks_for_room: bool,
     newest: BTreeMap<ShardId, Incarnation>,
     env: Env,
@@ -208,13 +188,13 @@ impl LogWriterState {
             let started = Instant::now();
             let outcome = commit(&mut wal, group);
             let committed = Committed { wal, outcome, took: started.elapsed() };
-            // The mailbox is closed only when the process ends, and then nobody waits for the answer.
+            // The mailbox is closed only when the process is exiting, and then nothing waits for the result.
             let _ = myself.cast(LogWriterMessage::Committed(Box::new(committed)));
         };
         self.env.blocking.run(Lane::Log, Box::new(work));
     }
 
-    /// What goes into the next group: in order, up to the group's bytes, at least one.
+    /// Takes the messages for the next group commit, in order, up to the group size limit. A single larger message is allowed.
     fn take_group(&mut self) -> Vec<LogWriterMessage> {
         let mut group = Vec::new();
         let mut bytes = 0;
@@ -237,7 +217,7 @@ impl LogWriterState {
         group
     }
 
-    /// A write that an older life of a replica asked for: its newer life has read the log without it.
+    /// Returns whether the message comes from an older incarnation of a replica. The newer one has read the Raft log without this write.
     fn is_stale(&self, message: &LogWriterMessage) -> bool {
         match message {
             LogWriterMessage::Persist { shard, incarnation, .. } => {
@@ -258,7 +238,7 @@ impl LogWriterState {
         let group = match committed.outcome {
             Ok(group) => group,
             Err(error) => {
-                self.env.halt.halt(End::Log, &format!("the log cannot be written: {error}"));
+                self.env.halt.halt(End::Log, &format!("cannot write the WAL: {error}"));
                 return;
             }
         };
@@ -273,11 +253,11 @@ impl LogWriterState {
                 Telling::Opened(recovered) => ReplicaMessage::Opened { incarnation, recovered },
                 Telling::Fetched(number, entries) => ReplicaMessage::Fetched { number, entries },
             };
-            // A replica that is gone is started again and opens the log anew.
+            // A replica that has stopped is restarted and opens its Raft log again.
             let _ = replica.cast(message);
         }
         if !group.deferred.is_empty() {
-            tracing::warn!(name: "disk_full", entries = group.deferred.len(), "the disk is full: what is not vital waits for room");
+            tracing::warn!(name: "disk_full", entries = group.deferred.len(), "the disk is full: non-essential WAL writes are deferred until space is free");
             self.deferred.extend(group.deferred);
         }
         let full = group.room == Some(Room::ReserveOnly) || !self.deferred.is_empty();
@@ -305,20 +285,20 @@ fn shard_of(message: &LogWriterMessage) -> Option<ShardId> {
     }
 }
 
-/// Bytes that a message adds to a group, about.
+/// Returns the approximate number of bytes that a message adds to a group commit.
 fn weight(message: &LogWriterMessage) -> usize {
     let LogWriterMessage::Persist { op: LogOp::Append { entries, .. }, .. } = message else { return RECORD_BYTES };
     entries.iter().map(|entry| entry.payload.len() + RECORD_BYTES).sum::<usize>() + RECORD_BYTES
 }
 
-/// The version of the log that a write needs: the commands of shards say so.
+/// Returns the WAL format version that the shard commands in `op` require.
 fn version_of(shard: ShardId, op: &LogOp) -> u32 {
     let LogOp::Append { entries, .. } = op else { return 0 };
     let commands = entries.iter().filter(|entry| shard != ShardId::METADATA && entry.kind == EntryKind::Normal);
     commands.map(|entry| Command::log_version(&entry.payload)).max().unwrap_or(0)
 }
 
-/// Carries out one group on the log thread.
+/// Performs one group commit. Runs on the WAL thread.
 fn commit(wal: &mut Wal, messages: Vec<LogWriterMessage>) -> Result<Group, StorageError> {
     let mut group = Group::default();
     let mut persisted = Vec::new();
@@ -360,7 +340,7 @@ fn commit(wal: &mut Wal, messages: Vec<LogWriterMessage>) -> Result<Group, Stora
             }
             LogWriterMessage::Read { shard, from, through, bytes_max, number, reply } => {
                 let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-                // A log that no longer holds them answers with none: the follower then needs a snapshot.
+                // If the entries were trimmed, reply with none. The follower then needs a snapshot.
                 let entries = match wal.read(shard, from, Index(through.0 + 1), bytes_max) {
                     Err(StorageError::NotHeld { .. }) => Vec::new(),
                     outcome => outcome?,

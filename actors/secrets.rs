@@ -1,4 +1,5 @@
-//! Tokens: drawn from the operating system, and known by their hashes. The admin key of a node is one that lies in its data folder.
+//! Token generation and hashing. Tokens come from the operating system's random source and are identified by their hashes. A node's admin
+//! key is a token stored in its data directory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,32 +9,26 @@ use std::path::Path;
 use aws_lc_rs::{digest, rand};
 use millpond::access::{TOKEN_PREFIX, TokenHash};
 
-/// In the data folder. Its owner alone may read it.
+/// The name of the admin key file in the data directory. Only the file's owner can read it.
 const ADMIN_KEY: &str = "admin.key";
 const ADMIN_KEY_MODE: u32 = 0o600;
 
-/// A new token.
-///
-/// # Errors
-/// The operating system gives no randomness.
+/// Generates a token. Fails if the operating system provides no randomness.
 pub fn token() -> io::Result<String> {
     let mut secret = [0; 32];
-    rand::fill(&mut secret).map_err(|_| io::Error::other("the system gives no random numbers"))?;
+    rand::fill(&mut secret).map_err(|_| io::Error::other("cannot get random bytes from the operating system"))?;
     let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
     Ok(format!("{TOKEN_PREFIX}{digits}"))
 }
 
-/// By what a token is known.
+/// Returns the SHA-256 hash that identifies a token.
 pub fn hash(token: &str) -> TokenHash {
     let mut hash = [0; 32];
     hash.copy_from_slice(digest::digest(&digest::SHA256, token.as_bytes()).as_ref());
     TokenHash(hash)
 }
 
-/// The hash of the admin key in a data folder, which is made where there is none.
-///
-/// # Errors
-/// It cannot be read or written.
+/// Returns the hash of the admin key in a data directory, creating the key if there is none.
 pub fn admin_key(folder: &Path) -> io::Result<TokenHash> {
     let path = folder.join(ADMIN_KEY);
     match fs::read_to_string(&path) {
@@ -56,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_differ_and_are_known_by_their_hashes() {
+    fn tokens_are_unique_and_hashed_with_sha256() {
         let (one, other) = (token().unwrap(), token().unwrap());
         assert!(one != other && one.starts_with(TOKEN_PREFIX) && one.len() == 68);
         assert_eq!(hash(&one), hash(&one));
@@ -65,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_key_is_made_once_and_for_its_owner_alone() {
+    fn admin_key_is_created_once_with_owner_only_permissions() {
         let folder = tempfile::tempdir().unwrap();
         let made = admin_key(folder.path()).unwrap();
         assert_eq!(admin_key(folder.path()).unwrap(), made);

@@ -1,19 +1,20 @@
-//! The allocator of the `millpond` binary, and its settings. That of the C library kept half of what a loaded node had freed.
+//! Configures jemalloc as the allocator of the `millpond` binary. Under load, the C library's allocator retained half of the memory that a
+//! node had freed.
 //!
-//! The settings are in the binary, so that a build by `cargo install` has them as well. `MALLOC_CONF` in the environment changes them.
+//! The settings are compiled in, so that `cargo install` builds have them too. The `MALLOC_CONF` environment variable overrides them.
 
 use std::ffi::{CStr, c_char};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// What is freed goes back to the system after two seconds, not ten. There is one arena for two cores, not eight, so a seal finds the
-/// pages that the one before it freed on another thread. That saves both memory and page faults.
+/// Returns freed memory to the system after two seconds instead of ten. Uses one arena per two cores instead of eight, so that a seal
+/// reuses the pages that the previous seal freed on another thread. This saves both memory and page faults.
 const SETTINGS: &CStr = c"dirty_decay_ms:2000,muzzy_decay_ms:0,narenas_ratio:0.5";
 
 /// jemalloc reads its settings from here before `main`.
 // SAFETY: jemalloc declares this name weakly as a `const char *`, and only reads it.
 #[unsafe(export_name = "malloc_conf")]
 pub static MALLOC_CONF: Option<&'static c_char> =
-    // SAFETY: a `CStr` begins with at least one byte, and this one lives for ever.
+    // SAFETY: a `CStr` has at least one byte, and this one is `'static`.
     Some(unsafe { &*SETTINGS.as_ptr() });

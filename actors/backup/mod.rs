@@ -1,12 +1,12 @@
-//! `backup`: makes backups of the whole cluster, when somebody asks this node for one, and by the schedule of the
-//! configuration on the node that leads the metadata group.
+//! `backup`: backs up the whole cluster, either on request or on the configured schedule. Scheduled backups run on the leader of the
+//! metadata group.
 //!
-//! Parent: `node`. It receives requests of the HTTP API and its own ticks; it asks the leaders of all shards, on this
-//! node and through the links, and writes to an object store. It makes one backup at a time. A restart loses the one at
-//! hand, of which nothing is to be seen: a backup exists when its manifest was written, last of all.
+//! Parent: `node`. It receives HTTP API requests and its own ticks, reads from the leaders of all shards, local or remote, and writes to an
+//! object store. It runs one backup at a time. A restart loses the running backup, which never becomes visible: a backup exists only once
+//! its manifest is written, and that is the last step.
 //!
-//! `run` is one backup, `seal` what other nodes ask of this one for theirs, `store` the object store, `report` what is
-//! shown.
+//! `run` performs one backup, `seal` serves the requests of other nodes' backups, `store` wraps the object store, and `report` defines the
+//! API types.
 
 pub mod report;
 mod run;
@@ -36,39 +36,34 @@ use store::{Store, StoreError};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// What the actor is told.
 #[derive(Debug)]
 pub enum BackupMessage {
-    /// Back the cluster up.
+    /// Starts a backup of the cluster.
     Begin {
-        /// Where to.
         url: StoreUrl,
-        /// Who hears the id of the backup that began.
+        /// Receives the id of the new backup.
         reply: RpcReplyPort<Result<String, BeginRefusal>>,
     },
-    /// Look whether the schedule is due.
+    /// Checks whether a scheduled backup is due.
     Tick,
-    /// When the newest backup of the schedule began, in nanoseconds since the Unix epoch.
+    /// The start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
     Looked(Result<Option<i64>, StoreError>),
-    /// A backup ended.
     Ended(Result<Manifest, RunError>),
 }
 
-/// Why a backup did not begin.
+/// The reason that a backup could not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BeginRefusal {
-    /// Another one is being made here.
-    #[error("this node makes the backup {0} now")]
+    /// Another backup is running on this node.
+    #[error("backup {0} is already running on this node")]
     Running(String),
-    /// There is nothing to back up yet.
     #[error("the cluster has not formed yet")]
     NotFormed,
-    /// The actor was restarted.
-    #[error("the node's backups were restarted; ask again")]
+    #[error("the node's backup actor restarted; try again")]
     Restarted,
 }
 
-/// The way to the backups of a node. Cheap to clone.
+/// A handle to the node's backup actor. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Backups {
     address: Address<BackupMessage>,
@@ -77,7 +72,6 @@ pub struct Backups {
 }
 
 impl Backups {
-    /// Those of a node.
     pub fn new(site: &Site) -> Self {
         let address = site.tree.seat("backup", Some(ROOT));
         let schedule = site.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
@@ -86,27 +80,23 @@ impl Backups {
         Self { address, report: Arc::new(report), site: site.clone() }
     }
 
-    /// The node that they belong to.
     pub fn site(&self) -> &Site {
         &self.site
     }
 
-    /// The actor below the root.
+    /// Returns the actor's child spec, for the root supervisor.
     pub fn spec(&self) -> ChildSpec {
         let backups = self.clone();
         ChildSpec::new(&self.address, self.site.env.knobs.isolated, move || (Backup, backups.clone()))
     }
 
-    /// What is known of backups here.
+    /// Returns this node's backup status.
     pub fn report(&self) -> BackupReport {
         let cluster = self.site.board.cluster().borrow().identity();
         BackupReport { cluster: cluster.map(|cluster| cluster.to_string()), ..self.report.borrow().clone() }
     }
 
-    /// Begins a backup; its id.
-    ///
-    /// # Errors
-    /// None began.
+    /// Starts a backup and returns its id.
     pub async fn begin(&self, url: StoreUrl) -> Result<String, BeginRefusal> {
         let (reply, begun) = oneshot();
         let sent = self.address.cast(BackupMessage::Begin { url, reply: reply.into() });
@@ -115,18 +105,17 @@ impl Backups {
     }
 }
 
-/// Makes backups.
+/// The actor that runs backups.
 #[derive(Debug)]
 pub struct Backup;
 
-/// The state of the actor.
 #[derive(Debug)]
 pub struct BackupState {
     myself: Own<BackupMessage>,
     backups: Backups,
     running: Option<Running>,
     newest: Newest,
-    /// Nothing is begun by the schedule before.
+    /// No scheduled backup starts before this time.
     not_before: Instant,
 }
 
@@ -138,14 +127,14 @@ struct Running {
     task: JoinHandle<()>,
 }
 
-/// When the newest backup of the schedule began, in nanoseconds since the Unix epoch.
+/// The cached start time of the newest backup in the scheduled store, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Newest {
-    /// Another node may have made one since this one looked.
+    /// Another node may have made a backup since the last lookup.
     Unknown,
-    /// It is being looked for.
+    /// A lookup is in progress.
     Asked,
-    /// None, or the newest.
+    /// `None` if there is no backup.
     Known(Option<i64>),
 }
 
@@ -179,7 +168,7 @@ impl Actor for Backup {
     ) -> Result<(), ActorError> {
         match message {
             BackupMessage::Begin { url, reply } => {
-                // Who no longer waits sees it in the report.
+                // A caller that stopped waiting can find the backup in the report.
                 let _ = reply.send(state.begin(url, None));
             }
             BackupMessage::Tick => state.tick(),
@@ -202,11 +191,11 @@ impl BackupState {
         let site = self.site().clone();
         let cluster = site.board.cluster().borrow().identity().ok_or(BeginRefusal::NotFormed)?;
         let began = site.env.clock.now();
-        let draw = u32::try_from(site.env.random.draw() >> 32).expect("the upper half");
+        let draw = u32::try_from(site.env.random.draw() >> 32).expect("the upper half of a u64 fits in a u32");
         let order = Order { id: backup_id(&moment::format(began), draw), cluster, began };
         let tally = Tally::new(Arc::clone(&self.backups.report), site.board.shards());
         let (id, counts) = (order.id.clone(), tally.total());
-        tracing::info!(%id, %url, "a backup begins");
+        tracing::info!(%id, %url, "backup started");
         let shown = RunReport { id: id.clone(), url: url.to_string(), counts };
         self.backups.report.send_modify(|report| report.running = Some(shown));
         self.myself.detail("backup", format_args!("{id} to {url}"));
@@ -215,7 +204,7 @@ impl BackupState {
             let work = tokio::spawn(make(site, to, of, done, keep));
             let _abort = AbortOnDrop(work.abort_handle());
             let outcome = work.await.unwrap_or_else(|error| Err(RunError::Interrupted(error.to_string())));
-            // A life that ended has given the backup up.
+            // If this incarnation of the actor has stopped, the backup was abandoned.
             let _ = myself.cast(BackupMessage::Ended(outcome));
         });
         self.running = Some(Running { order, url, tally, task });
@@ -229,12 +218,12 @@ impl BackupState {
         match &outcome {
             Ok(manifest) => {
                 metrics.backup_ended("done", Some(manifest.began / SECOND));
-                tracing::info!(%id, %url, bytes = counts.bytes, uploaded = counts.bytes_uploaded, "a backup is done");
+                tracing::info!(%id, %url, bytes = counts.bytes, uploaded = counts.bytes_uploaded, "backup finished");
                 self.myself.detail("backup", format_args!("{id} is done"));
             }
             Err(error) => {
                 metrics.backup_ended("failed", None);
-                tracing::warn!(%id, %url, %error, "a backup failed");
+                tracing::warn!(%id, %url, %error, "backup failed");
                 self.myself.detail("backup", format_args!("{id} failed: {error}"));
             }
         }
@@ -258,7 +247,7 @@ impl BackupState {
         }
     }
 
-    /// Begins a scheduled backup where this node leads the metadata group and the last one began long enough ago.
+    /// Starts a scheduled backup if this node leads the metadata group and the interval has elapsed since the last one started.
     fn tick(&mut self) {
         let site = self.site().clone();
         let metadata = site.board.standing(ShardId::METADATA);
@@ -278,7 +267,7 @@ impl BackupState {
                 let age = newest.map(|began| site.env.clock.now().saturating_sub(began));
                 let age = age.map(|age| Duration::from_nanos(u64::try_from(age).unwrap_or(0)));
                 if age.is_none_or(|age| age >= schedule.every.0) {
-                    // Refused only while one is running, and then the next tick looks again.
+                    // This fails only if a backup is running, and the next tick checks again.
                     let _ = self.begin(schedule.url.clone(), Some(schedule.keep));
                 }
             }
@@ -290,7 +279,7 @@ impl BackupState {
         let (myself, url) = (self.myself.clone(), url.clone());
         tokio::spawn(async move {
             let look = async { Ok(open(url).await?.newest(cluster).await?.map(|manifest| manifest.began)) };
-            // A life that ended needs no answer.
+            // The send fails only if this incarnation of the actor has stopped.
             let _ = myself.cast(BackupMessage::Looked(look.await));
         });
     }
@@ -298,7 +287,7 @@ impl BackupState {
     fn looked(&mut self, outcome: Result<Option<i64>, StoreError>) {
         match outcome {
             Ok(newest) => {
-                // A tick without leadership meanwhile has made it unknown again.
+                // If leadership was lost during the lookup, a tick has reset this to `Unknown`.
                 if self.newest == Newest::Asked {
                     self.newest = Newest::Known(newest);
                 }
@@ -310,14 +299,14 @@ impl BackupState {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "the store of the scheduled backups cannot be read");
+                tracing::warn!(%error, "cannot read the store for scheduled backups");
                 (self.newest, self.not_before) = (Newest::Unknown, Instant::now() + limits::BACKUP_RETRY);
             }
         }
     }
 }
 
-/// How long records are kept, as manifests say it.
+/// Converts retention settings to their manifest form.
 fn kept(settings: &RetentionSettings) -> RetentionEntry {
     let RetentionSettings { age, bytes, rules } = settings;
     let rule = |rule: &RetentionRule| RuleEntry {
@@ -332,7 +321,7 @@ fn kept(settings: &RetentionSettings) -> RetentionEntry {
     }
 }
 
-/// Ends a task with the one that waits for it.
+/// Aborts a task when the task that waits for it is dropped.
 struct AbortOnDrop(tokio::task::AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -348,12 +337,12 @@ async fn make(site: Site, url: StoreUrl, order: Order, tally: Tally, keep: Optio
     if let Some(keep) = keep
         && let Err(error) = run::clear(&site, &store, cluster, keep).await
     {
-        tracing::warn!(%error, "old backups were not removed; the next one tries again");
+        tracing::warn!(%error, "cannot remove old backups; the next backup will retry");
     }
     Ok(manifest)
 }
 
-/// Opening a store touches a disk, or reads the certificates of the machine.
+/// Opens the store on a blocking thread, because that accesses the disk or loads the system's certificates.
 async fn open(url: StoreUrl) -> Result<Store, StoreError> {
     let failed = StoreError::Open { url: url.to_string(), why: "opening it panicked".to_owned() };
     tokio::task::spawn_blocking(move || Store::create(&url)).await.unwrap_or(Err(failed))

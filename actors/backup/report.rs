@@ -1,87 +1,77 @@
-//! What a node says of its backups: `GET /api/v1/backup`, and what asks for one.
+//! Request and response types of `/api/v1/backup`.
 
 use millpond::backup::RetentionEntry;
 use serde::{Deserialize, Serialize};
 
-/// Asks a node to back the cluster up: the body of `POST /api/v1/backup`.
+/// The body of `POST /api/v1/backup`, which starts a backup of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupRequest {
-    /// Where to: `file:///FOLDER` on the node, or `s3://BUCKET/PREFIX`.
+    /// The destination: `file:///DIRECTORY` on the node, or `s3://BUCKET/PREFIX`.
     pub url: String,
 }
 
-/// The answer to that.
+/// The response to a [`BackupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupBegun {
-    /// The backup that began.
     pub id: String,
 }
 
-/// What a node knows of backups.
+/// A node's backup status: the response to `GET /api/v1/backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupReport {
-    /// The cluster, in hexadecimal; none before it is formed.
+    /// The cluster id in hexadecimal, or `None` until the cluster has formed.
     pub cluster: Option<String>,
-    /// Where the schedule puts backups; none without one.
+    /// The destination URL of scheduled backups, if a schedule is configured.
     pub schedule: Option<String>,
-    /// The one that this node makes.
+    /// The backup that is running on this node.
     pub running: Option<RunReport>,
-    /// The last that this node made.
+    /// The last backup that ended on this node.
     pub last: Option<EndReport>,
-    /// When the newest backup began that this node knows of, in seconds since the Unix epoch.
+    /// The start time of the newest successful backup known to this node, in seconds since the Unix epoch.
     pub last_success: Option<i64>,
-    /// How long this node's configuration keeps records; a version that does not say so leaves it out.
+    /// This node's retention settings. Older versions omit the field.
     #[serde(default)]
     pub retention: Option<RetentionEntry>,
 }
 
-/// A backup that is being made.
+/// The status of a running backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunReport {
-    /// Its id.
     pub id: String,
-    /// Where to.
     pub url: String,
-    /// What is done and what there is to do.
     #[serde(flatten)]
     pub counts: Counts,
 }
 
-/// A backup that ended.
+/// The result of a finished or failed backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndReport {
-    /// Its id.
     pub id: String,
-    /// Where to.
     pub url: String,
-    /// What was done.
     #[serde(flatten)]
     pub counts: Counts,
-    /// Why there is no backup.
+    /// Set if the backup failed.
     pub error: Option<String>,
 }
 
-/// How far a backup is.
+/// The progress counters of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
-    /// Shards of the cluster.
+    /// The number of shards in the cluster.
     pub shards: u64,
-    /// Shards that are done.
     pub shards_done: u64,
     /// Segments found so far.
     pub segments: u64,
-    /// Of them those that were uploaded.
     pub segments_uploaded: u64,
-    /// Of them those that were in the store already.
+    /// Segments that were already in the store.
     pub segments_reused: u64,
-    /// Of them those that did not read at their leader as it names them, and were read from another replica.
+    /// Segments that were read from another replica because the leader's file did not match its manifest.
     #[serde(default)]
     pub segments_elsewhere: u64,
-    /// Bytes of all segments found so far.
+    /// The total size of the segments found so far.
     pub bytes: u64,
-    /// Bytes that were uploaded.
     pub bytes_uploaded: u64,
-    /// Bytes that were in the store already.
+    /// Bytes that were already in the store.
     pub bytes_reused: u64,
 }

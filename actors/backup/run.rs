@@ -1,12 +1,11 @@
-//! One backup, from its begin to its manifest: every shard is sealed by its leader, and what the store lacks of the
-//! snapshot's segments is read from the leader's node and written there. Only the node that makes the backup talks to
-//! the store.
+//! Runs one backup, up to writing its manifest. Each shard's leader seals the shard. The snapshot's segments that are missing from the
+//! store are then read from the leader's node and uploaded. Only the node that runs the backup accesses the store.
 //!
-//! A segment that does not read at the leader's node as its snapshot names it is read from another replica, and the leader's
-//! node is told to look at it.
+//! If a segment on the leader's node does not match the snapshot, it is read from another replica, and the leader's node is asked to scrub
+//! it.
 //!
-//! A shard whose leader changes or falls meanwhile is begun anew; what was uploaded of it stays. It does not know who
-//! asked for the backup.
+//! If a shard's leader changes or fails, the backup of that shard restarts and keeps the segments already uploaded. This module does not
+//! know who requested the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,33 +33,27 @@ use crate::links::{CallError, FaultCode, Method};
 use crate::shards::copies::source;
 use crate::site::Site;
 
-/// Why there is no backup.
+/// The reason that a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The store refused.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A shard could not be read.
-    #[error("{shard} cannot be backed up: {why}")]
+    #[error("cannot back up {shard}: {why}")]
     Shard {
-        /// Which.
         shard: ShardId,
-        /// What was in the way last.
+        /// The error of the last attempt.
         why: String,
     },
-    /// This node may not know the newest tokens and limits.
-    #[error("this node does not follow the metadata group, so it cannot save tokens and limits: ask another node")]
+    /// This node may not have the latest tokens and limits.
+    #[error("this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node")]
     Behind,
-    /// It took longer than a backup may.
-    #[error("the backup took longer than {:?} and was given up", limits::BACKUP_RUN_MAX)]
+    #[error("the backup timed out after {:?}", limits::BACKUP_RUN_MAX)]
     TooLong,
-    /// The work was interrupted.
     #[error("the backup was interrupted: {0}")]
     Interrupted(String),
 }
 
 impl RunError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Store(error) => error.class(),
@@ -69,7 +62,7 @@ impl RunError {
     }
 }
 
-/// What a backup is called and what it is of.
+/// Identifies one backup run.
 #[derive(Clone, Debug)]
 pub(super) struct Order {
     pub(super) id: String,
@@ -78,7 +71,7 @@ pub(super) struct Order {
     pub(super) began: i64,
 }
 
-/// How far a backup is, shard by shard, shown as it goes on.
+/// Tracks a backup's progress per shard and publishes the totals to the report.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     shards: Arc<Mutex<BTreeMap<ShardId, Counts>>>,
@@ -91,7 +84,6 @@ impl Tally {
         Self { shards: Arc::default(), report, all: u64::from(shards) }
     }
 
-    /// What is done so far.
     pub(super) fn total(&self) -> Counts {
         let shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
         let mut total = Counts { shards: self.all, ..Counts::default() };
@@ -119,7 +111,7 @@ impl Tally {
     }
 }
 
-/// Makes a backup; it exists when this returned.
+/// Runs a backup. The backup exists once this returns `Ok`.
 pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally) -> Result<Manifest, RunError> {
     let making = async {
         let newest = store.newest(order.cluster).await?;
@@ -144,7 +136,8 @@ pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally)
     tokio::time::timeout(limits::BACKUP_RUN_MAX, making).await.unwrap_or(Err(RunError::TooLong))
 }
 
-/// The tokens and limits of the cluster. A node that has just started or is cut off would save outdated ones.
+/// Returns the cluster's tokens and limits. Waits for the metadata replica to catch up, because a node that has just started or is
+/// partitioned would return stale ones.
 async fn access(site: &Site) -> Result<AccessEntry, RunError> {
     let follows = || {
         let standing = site.board.standing(ShardId::METADATA);
@@ -160,12 +153,12 @@ async fn access(site: &Site) -> Result<AccessEntry, RunError> {
     Ok(AccessEntry::from(site.board.cluster().borrow().access()))
 }
 
-/// Gives up what is beyond the newest `keep` backups of a cluster, and removes what nobody needs any more.
+/// Retires all but the newest `keep` backups of a cluster and deletes objects that are no longer needed.
 pub(super) async fn clear(site: &Site, store: &Store, cluster: ClusterId, keep: u64) -> Result<(), StoreError> {
     let catalogue = store.catalogue(site.env.clock.now()).await?;
     let expiry = expire(&catalogue, cluster, usize::try_from(keep).unwrap_or(usize::MAX));
     for id in &expiry.retire {
-        tracing::info!(%id, "a backup is given up");
+        tracing::info!(%id, "retiring an old backup");
         store.retire(id).await?;
     }
     for object in &expiry.files {
@@ -177,18 +170,18 @@ pub(super) async fn clear(site: &Site, store: &Store, cluster: ClusterId, keep: 
     Ok(())
 }
 
-/// What ends an attempt at a shard.
+/// The reason that an attempt to back up a shard failed.
 enum Hitch {
-    /// Another attempt may do better.
+    /// A retry may succeed.
     Again(String),
-    /// A node does not have a file as its manifest names it.
+    /// A node's file is missing or does not match its manifest.
     Unfit(String),
-    /// None would.
+    /// A retry would not help.
     End(RunError),
 }
 
 impl Hitch {
-    /// Of a question that is not about a file.
+    /// Turns `Unfit` into `Again`, for a request that does not concern a file.
     fn again(self) -> Self {
         match self {
             Self::Unfit(why) => Self::Again(why),
@@ -225,7 +218,7 @@ async fn back_up(
                 }
             }
         }
-        tracing::info!(%shard, reason = %why, "a shard's backup begins anew");
+        tracing::info!(%shard, reason = %why, "retrying the backup of a shard");
         sleep(limits::BACKUP_SHARD_RETRY).await;
     }
     Err(RunError::Shard { shard, why })
@@ -289,15 +282,15 @@ fn entry_of(step: &Step) -> &SegmentEntry {
     }
 }
 
-/// A segment that the store has.
+/// A segment that was uploaded to the store.
 #[derive(Clone, Copy)]
 struct Copied {
     entry: SegmentEntry,
-    /// Whether it was read from another replica than the leader's.
+    /// Whether it was read from a replica other than the leader.
     elsewhere: bool,
 }
 
-/// A node that holds a shard, this one or another; first of all the one that leads it.
+/// A local or remote node to read a shard from. The leader is tried first.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     site: &'a Site,
@@ -310,7 +303,7 @@ impl Source<'_> {
         self.node == self.site.env.node
     }
 
-    /// Has everything acknowledged so far put into a snapshot, and its files leased; none where there is nothing.
+    /// Asks the leader to snapshot all acknowledged records and lease the files. Returns `None` if the shard is empty.
     async fn seal(&self) -> Result<Option<SnapshotManifest>, Hitch> {
         let sealed = if self.is_here() {
             seal::sealed(self.site, self.node, self.shard).await.map_err(|refusal| hitch(refusal).again())?
@@ -324,12 +317,12 @@ impl Source<'_> {
         let manifest = sealed.manifest.as_ref().map(read).transpose();
         let manifest = manifest.map_err(|error| Hitch::Again(error.to_string()))?;
         match (&manifest, sealed.end) {
-            (None, end) if end > Offset(0) => Err(Hitch::Again("its leader named no snapshot".to_owned())),
+            (None, end) if end > Offset(0) => Err(Hitch::Again("the leader returned no snapshot".to_owned())),
             _ => Ok(manifest),
         }
     }
 
-    /// Reads a segment into the store, from the leader's node, or where that has it not as it names it from another's.
+    /// Uploads a segment from the leader's node. Falls back to other replicas if the leader's file does not match its manifest.
     async fn copy(&self, lease: u64, entry: SegmentEntry, store: &Store) -> Result<Copied, Hitch> {
         let why = match self.read(lease, entry, store).await {
             Ok(()) => return Ok(Copied { entry, elsewhere: false }),
@@ -337,7 +330,7 @@ impl Source<'_> {
             Err(hitch) => return Err(hitch),
         };
         let (shard, node, from, to) = (self.shard, self.node, entry.from, entry.to);
-        tracing::warn!(%shard, node = node.0, from, to, reason = %why, "a segment is not whole, other replicas are asked");
+        tracing::warn!(%shard, node = node.0, from, to, reason = %why, "segment is damaged on the leader; trying other replicas");
         self.report(Offset(from)).await;
         let homes: BTreeSet<NodeId> = self.site.board.cluster().borrow().homes(shard).into_values().collect();
         let others: Vec<NodeId> = homes.into_iter().filter(|home| *home != node).collect();
@@ -345,7 +338,7 @@ impl Source<'_> {
         for node in &others {
             match (Self { node: *node, ..*self }).read_same(entry, store).await {
                 Ok(entry) => {
-                    tracing::info!(%shard, node = node.0, from, to, "a segment was read from another replica");
+                    tracing::info!(%shard, node = node.0, from, to, "read the segment from another replica");
                     return Ok(Copied { entry, elsewhere: true });
                 }
                 Err(Hitch::Again(why) | Hitch::Unfit(why)) => whys.push(format!("node {node}: {why}")),
@@ -353,29 +346,28 @@ impl Source<'_> {
             }
         }
         if others.is_empty() {
-            return Err(Hitch::Unfit(format!("{}; no other node holds a copy", whys.join("; "))));
+            return Err(Hitch::Unfit(format!("{}; no other node has a replica", whys.join("; "))));
         }
         Err(Hitch::Again(whys.join("; ")))
     }
 
-    /// Has this node look at a segment of its own.
+    /// Asks the source node to scrub one of its segments.
     async fn report(&self, offset: Offset) {
         if self.is_here() {
             return seal::look(self.site, self.shard, offset);
         }
         let body = LookRequest { shard: self.shard, offset }.encode();
         let call = self.site.links.call(self.node, Method::Seal, body, limits::TRANSFER_MANIFEST_DEADLINE);
-        // A node that is not reached, or does not know the request, finds it by itself.
+        // If the node is unreachable or does not support the request, its scrubber finds the damage later.
         drop(call.await);
     }
 
-    /// Reads the records of a segment of the leader's from this node, in whatever bytes it has them; the segment that was
-    /// read.
+    /// Uploads this node's segment with the same records as the leader's `entry`. Its bytes may differ. Returns the uploaded segment.
     async fn read_same(&self, entry: SegmentEntry, store: &Store) -> Result<SegmentEntry, Hitch> {
         let manifest = if self.is_here() {
             let (reply, manifest) = oneshot();
             let (site, node, shard) = (self.site.clone(), self.node, self.shard);
-            // Dropped by a panic, the sender says so.
+            // A panic drops the sender, which the receiver detects.
             let work = move || drop(reply.send(source::newest(&site, node, Purpose::Backup, shard)));
             self.site.env.blocking.run(Lane::Files, Box::new(work));
             let manifest = manifest.await.map_err(|_| Hitch::Again("reading a snapshot panicked".to_owned()))?;
@@ -389,14 +381,14 @@ impl Source<'_> {
         let Offer::Segment(theirs) =
             find(self.node, &manifest, &Wanted::Segment(entry.meta())).map_err(Hitch::Unfit)?
         else {
-            return Err(Hitch::Unfit("it has no such segment".to_owned()));
+            return Err(Hitch::Unfit("the node has no such segment".to_owned()));
         };
         let entry = SegmentEntry::from(&theirs);
         self.read(manifest.lease, entry, store).await?;
         Ok(entry)
     }
 
-    /// Reads a segment from this node into the store.
+    /// Uploads a segment from the source node to the store.
     async fn read(&self, lease: u64, entry: SegmentEntry, store: &Store) -> Result<(), Hitch> {
         let mut upload = store.upload(entry).await?;
         let questions = Offer::Segment(entry.meta()).questions(self.shard, lease);
@@ -407,13 +399,13 @@ impl Source<'_> {
         }
         match upload.finish().await {
             Err(StoreError::Altered { .. }) => {
-                Err(Hitch::Unfit("its bytes have another hash than it names".to_owned()))
+                Err(Hitch::Unfit("the file's hash does not match its manifest".to_owned()))
             }
             finished => Ok(finished?),
         }
     }
 
-    /// A piece of a file. A node that serves too many others is asked again after a while.
+    /// Fetches one chunk of a file. Retries after a delay if the node is overloaded.
     async fn piece(&self, request: ChunkRequest) -> Result<Bytes, Hitch> {
         let mut why = String::new();
         for _ in 0..limits::TRANSFER_ROUNDS_MAX {
@@ -426,7 +418,7 @@ impl Source<'_> {
             match call.await {
                 Ok(piece) if piece.len() == request.length as usize => return Ok(piece),
                 Ok(_) => {
-                    return Err(Hitch::Again("a piece of a file has another length than was asked for".to_owned()));
+                    return Err(Hitch::Again("received a chunk with the wrong length".to_owned()));
                 }
                 Err(error) if is_busy(&error) => why = error.to_string(),
                 Err(error) => return Err(failed(error)),
@@ -439,7 +431,7 @@ impl Source<'_> {
     async fn piece_here(&self, request: ChunkRequest) -> Result<Bytes, Hitch> {
         let (reply, piece) = oneshot();
         let (site, node) = (self.site.clone(), self.node);
-        // Who no longer waits has given the backup up.
+        // If the receiver is gone, the backup was abandoned.
         let work = move || drop(reply.send(source::piece(&site, node, request)));
         self.site.env.blocking.run(Lane::Files, Box::new(work));
         let piece = piece.await.map_err(|_| Hitch::Again("reading a file panicked".to_owned()))?;
@@ -457,9 +449,9 @@ fn is_busy(error: &CallError) -> bool {
 
 fn hitch(refusal: Refusal) -> Hitch {
     match refusal {
-        Refusal::NoSnapshot => Hitch::Again("the node asked has no snapshot".to_owned()),
-        Refusal::Gone => Hitch::Unfit("the node asked has not the whole file any more".to_owned()),
-        Refusal::Busy => Hitch::Again("the node asked is busy".to_owned()),
+        Refusal::NoSnapshot => Hitch::Again("the source node has no snapshot".to_owned()),
+        Refusal::Gone => Hitch::Unfit("the source node no longer has the complete file".to_owned()),
+        Refusal::Busy => Hitch::Again("the source node is busy".to_owned()),
         Refusal::Failed(why) => Hitch::Unfit(why),
     }
 }

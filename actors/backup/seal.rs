@@ -1,9 +1,9 @@
-//! The serving side of a backup: the leader of a shard puts everything that was acknowledged into a snapshot and leases
-//! its files to the node that makes the backup. What travels is described in `millpond::backup::wire`.
+//! The serving side of a backup. A shard's leader snapshots all acknowledged records and leases the files to the node that runs the backup.
+//! The messages are defined in `millpond::backup::wire`.
 //!
-//! It proves that the replica leads by a linearizable read, has the head sealed until nothing of what that read saw is
-//! left in it, and then reads the newest snapshot, of which it leaves out what retention has ended since. Nobody waits for it inside an actor: each request is a task of its
-//! own, and their number is bounded.
+//! It confirms leadership with a linearizable read, seals the head until it contains no record visible to that read, and then loads the
+//! newest snapshot, omitting segments that retention has since expired. No actor blocks on this: each request runs in its own task, and the
+//! number of tasks is bounded.
 
 use std::time::Duration;
 
@@ -26,11 +26,11 @@ use crate::shards::copies::source;
 use crate::shards::scrubber::{ScrubberMessage, Suspect, scrubber_seat};
 use crate::site::Site;
 
-/// How long a replica may take to say what it holds.
+/// The timeout for reading a replica's view.
 const READ_WAIT: Duration = Duration::from_secs(2);
 
-/// Answers when the shard is sealed, with the manifest of the snapshot that says so; at once where a segment is only to be
-/// looked at.
+/// Handles a peer's request. Responds to a seal request with the snapshot manifest once the shard is sealed, and to a scrub request
+/// immediately.
 pub fn serve(site: &Site, from: NodeId, body: &[u8], answer: Answer) {
     let Ok(place) = site.transfers.seals().try_acquire_owned() else {
         answer.send(Err(Fault::of(FaultCode::Overloaded)));
@@ -52,16 +52,16 @@ pub fn serve(site: &Site, from: NodeId, body: &[u8], answer: Answer) {
     });
 }
 
-/// Has a segment of this node looked at, and repaired where it is damaged.
+/// Asks the scrubber to check a local segment and repair it if it is damaged.
 pub fn look(site: &Site, shard: ShardId, offset: Offset) {
-    // A scrubber that does not run now looks at every file soon after it starts.
+    // If the scrubber is not running, it checks every file soon after it starts.
     let _ = scrubber_seat(site, shard).cast(ScrubberMessage::Look(Suspect::Segment(offset)));
 }
 
-/// Seals a shard that this node leads, and leases its newest snapshot to a node.
+/// Seals a shard that this node leads, and leases its newest snapshot to node `from`.
 ///
 /// # Errors
-/// This node does not lead the shard, or cannot seal it now.
+/// Fails if this node does not lead the shard or cannot seal it at the moment.
 pub async fn sealed(site: &Site, from: NodeId, shard: ShardId) -> Result<Sealed, Refusal> {
     let View { first, end, .. } = view(site, shard, true).await?;
     let deadline = Instant::now() + limits::BACKUP_SEAL_WAIT;
@@ -76,7 +76,7 @@ pub async fn sealed(site: &Site, from: NodeId, shard: ShardId) -> Result<Sealed,
     }
     let (reply, manifest) = oneshot();
     let here = site.clone();
-    // Dropped by a panic, the sender says so.
+    // A panic drops the sender, which the receiver detects.
     let work = move || drop(reply.send(source::newest(&here, from, Purpose::Backup, shard)));
     site.env.blocking.run(Lane::Files, Box::new(work));
     let manifest = manifest.await.map_err(|_| Refusal::Failed("reading the newest snapshot panicked".to_owned()))??;
@@ -88,18 +88,18 @@ fn is_in_head(view: &View, end: Offset) -> bool {
     view.head.iter().any(|batch| batch.base() < end)
 }
 
-/// Asks for a seal, and waits a while for what comes of it.
+/// Requests a seal and waits a bounded time for it to finish.
 async fn seal(site: &Site, shard: ShardId) -> Result<(), Refusal> {
     let seat = site.board.seat(shard).ok_or_else(|| absent(shard))?;
     let mut watch = seat.subscribe();
     let sealed = watch.borrow_and_update().standing.sealed;
     let replica = site.board.replica(shard).ok_or_else(|| absent(shard))?;
-    // Where one is under way already nothing more is proposed, and what is not taken is asked for again.
+    // The replica ignores this if a seal is in progress. The caller repeats the request until the records are sealed.
     replica.cast(ReplicaMessage::Seal { let_go: false }).map_err(|_| absent(shard))?;
     let node = Some(site.env.node);
     let ended = watch.wait_for(|seat| seat.standing.sealed != sealed || seat.standing.leader != node);
     if timeout(limits::BACKUP_SEAL_POLL, ended).await.is_ok_and(|seat| seat.is_ok_and(|s| s.standing.leader != node)) {
-        return Err(Refusal::Failed(format!("{shard} is led by another node now")));
+        return Err(Refusal::Failed(format!("the leader of {shard} moved to another node")));
     }
     Ok(())
 }
@@ -119,5 +119,5 @@ async fn view(site: &Site, shard: ShardId, linearizable: bool) -> Result<View, R
 }
 
 fn absent(shard: ShardId) -> Refusal {
-    Refusal::Failed(format!("no replica of {shard} runs here"))
+    Refusal::Failed(format!("this node runs no replica of {shard}"))
 }

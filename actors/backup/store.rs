@@ -1,8 +1,8 @@
-//! An object store with backups in it: a folder, or a bucket that speaks S3. Where it is the URL says; endpoint, region and
-//! credentials of S3 come from the environment, as the crate `object_store` reads it (`AWS_ACCESS_KEY_ID`,
-//! `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT`, `AWS_REGION`, `AWS_ALLOW_HTTP`, ...).
+//! The object store for backups: a local directory or an S3-compatible bucket, selected by URL. The `object_store` crate reads the S3
+//! endpoint, region and credentials from the environment (`AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_ENDPOINT`, `AWS_REGION`,
+//! `AWS_ALLOW_HTTP`, ...).
 //!
-//! It knows names and bytes; what they mean is said in `millpond::backup`.
+//! This module handles object names and bytes. `millpond::backup` defines their meaning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +29,8 @@ const RETIRED: &str = "retired";
 const SEGMENTS: &str = "segments";
 const RESTORES: &str = "restores";
 
-/// Where the environment has no credentials, the machine's own role is asked for some, which fails in strange words.
+/// Advice appended to errors. Without credentials in the environment, the client tries the host's instance role, which fails with an
+/// obscure error.
 const NO_CREDENTIALS: &str =
     "; the node has no credentials for S3: start it with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
@@ -43,69 +44,57 @@ fn has_credentials() -> bool {
     sources.into_iter().any(|name| std::env::var_os(name).is_some())
 }
 
-/// What can go wrong with a store.
+/// An error from a backup store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The store refused, or is not there.
+    /// The store rejected a request or is unreachable.
     #[error("cannot {action} {name} in {url}: {source}{advice}")]
     Store {
-        /// What was tried.
         action: &'static str,
-        /// On which object or folder, below the URL.
+        /// The object or directory, relative to the URL.
         name: String,
-        /// The store.
         url: String,
-        /// The store's own words.
         source: Box<object_store::Error>,
-        /// What to do, where the store's own words do not tell; may be empty.
+        /// Advice for cases in which `source` is unhelpful. May be empty.
         advice: &'static str,
     },
-    /// The store cannot be used at all.
     #[error("cannot open {url}: {why}")]
     Open {
-        /// The store.
         url: String,
-        /// Why not.
         why: String,
     },
-    /// What is in it is not what was written.
+    /// An object has invalid content.
     #[error("{url}: {source}")]
     Content {
-        /// The store.
         url: String,
-        /// What is wrong.
         source: Box<BackupError>,
     },
-    /// What should be in it is not.
-    #[error("{url} has no {name}")]
+    #[error("{name} does not exist in {url}")]
     Missing {
-        /// The store.
         url: String,
-        /// The object, below the URL.
+        /// The object, relative to the URL.
         name: String,
     },
-    /// The store has not taken all of an object.
-    #[error("{url} has {found} of {bytes} bytes of {name} after it took it")]
+    /// The stored object's size differs from the uploaded size.
+    #[error("incomplete upload: {url} has {found} of the {bytes} bytes of {name}")]
     Cut {
-        /// The store.
         url: String,
-        /// The object, below the URL.
+        /// The object, relative to the URL.
         name: String,
-        /// Bytes that are there.
+        /// The stored size.
         found: u64,
-        /// Bytes that were sent.
+        /// The uploaded size.
         bytes: u64,
     },
-    /// What was read to be uploaded is not what the manifest of the snapshot says.
-    #[error("{name} was not uploaded: what was read has another hash than its manifest")]
+    /// The data to upload does not match the snapshot's manifest.
+    #[error("{name} was not uploaded: its hash does not match the manifest")]
     Altered {
-        /// The object, below the URL.
+        /// The object, relative to the URL.
         name: String,
     },
 }
 
 impl StoreError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Store { .. } | Self::Cut { .. } | Self::Altered { .. } => Class::Retry,
@@ -115,7 +104,7 @@ impl StoreError {
     }
 }
 
-/// A store that is open. Cheap to clone.
+/// An open backup store. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Store {
     url: Arc<str>,
@@ -123,7 +112,7 @@ pub struct Store {
     objects: Arc<dyn ObjectStore>,
 }
 
-/// An object of a folder: its length, and when it was written, in nanoseconds since the Unix epoch.
+/// An object's size and modification time, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug)]
 struct Found {
     bytes: u64,
@@ -131,23 +120,23 @@ struct Found {
 }
 
 impl Store {
-    /// Opens the store that a URL names to read from it; blocking for a moment.
+    /// Opens the store at `url` for reading. Blocks briefly.
     ///
     /// # Errors
-    /// There is no such folder, or the environment does not say how to reach the bucket.
+    /// Fails if the directory does not exist or the environment lacks the settings for the bucket.
     pub fn open(url: &StoreUrl) -> Result<Self, StoreError> {
         let failed = |why: String| StoreError::Open { url: url.to_string(), why };
         let refused = |error: object_store::Error| failed(error.to_string());
         let (objects, prefix): (Arc<dyn ObjectStore>, Path) = match url.place() {
             StorePlace::Folder(path) => {
                 if !std::path::Path::new(path).is_dir() {
-                    return Err(failed("there is no such folder".to_owned()));
+                    return Err(failed("no such directory".to_owned()));
                 }
                 let folder = LocalFileSystem::new_with_prefix(path).map_err(refused)?;
                 (Arc::new(folder.with_fsync(true)), Path::default())
             }
             StorePlace::Bucket { name, prefix } => {
-                // One provider for the process; another part of it may have been first.
+                // The crypto provider is process-wide and may already be installed.
                 drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
                 let bucket = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(patience());
                 let bucket = bucket.build().map_err(refused)?;
@@ -157,10 +146,7 @@ impl Store {
         Ok(Self { url: url.as_str().into(), prefix, objects })
     }
 
-    /// The same, to write to it: a folder is made where it is not there.
-    ///
-    /// # Errors
-    /// The folder cannot be made, or the environment does not say how to reach the bucket.
+    /// Like [`Store::open`], but for writing: creates the directory if it does not exist.
     pub fn create(url: &StoreUrl) -> Result<Self, StoreError> {
         if let StorePlace::Folder(path) = url.place() {
             let made = std::fs::create_dir_all(path);
@@ -204,7 +190,7 @@ impl Store {
         put.map(drop).map_err(self.failed("write", &shown))
     }
 
-    /// Removes an object; fine if there is none.
+    /// Deletes an object. Succeeds if it does not exist.
     async fn remove(&self, folder: &str, name: &str) -> Result<(), StoreError> {
         match self.objects.delete(&self.path(folder, name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -229,17 +215,16 @@ impl Store {
         Ok(found.filter_map(|(name, found)| Some((manifest_id(&name)?.to_owned(), found))).collect())
     }
 
-    /// The ids of all backups, the oldest first.
+    /// Returns the ids of all backups, oldest first.
     pub async fn backups(&self) -> Result<Vec<String>, StoreError> {
         Ok(self.ids(BACKUPS).await?.into_keys().collect())
     }
 
-    /// The manifest of a backup.
     pub async fn manifest(&self, id: &str) -> Result<Manifest, StoreError> {
         self.manifest_in(BACKUPS, id).await
     }
 
-    /// The tokens and limits in a backup; `None` if the build that made it did not save them.
+    /// Returns a backup's tokens and limits, or `None` if the version that made the backup did not save them.
     pub async fn access(&self, id: &str) -> Result<Option<AccessEntry>, StoreError> {
         let bytes = self.get(BACKUPS, &format!("{id}.json")).await?;
         AccessEntry::decode(id, &bytes).map_err(|error| self.content(error))
@@ -250,36 +235,36 @@ impl Store {
         Manifest::decode(id, &bytes).map_err(|error| self.content(error))
     }
 
-    /// The newest backup of a cluster that can be read.
+    /// Returns the newest readable backup of a cluster.
     pub async fn newest(&self, cluster: ClusterId) -> Result<Option<Manifest>, StoreError> {
         for id in self.backups().await?.into_iter().rev() {
             match self.manifest(&id).await {
                 Ok(manifest) if manifest.cluster() == cluster => return Ok(Some(manifest)),
                 Ok(_) | Err(StoreError::Missing { .. }) => {}
-                Err(error @ StoreError::Content { .. }) => tracing::warn!(%error, "a backup is left aside"),
+                Err(error @ StoreError::Content { .. }) => tracing::warn!(%error, "skipping an unreadable backup"),
                 Err(error) => return Err(error),
             }
         }
         Ok(None)
     }
 
-    /// Puts a manifest: from here on the backup exists.
+    /// Writes the manifest, which makes the backup visible.
     pub async fn publish(&self, manifest: &Manifest, access: &AccessEntry) -> Result<(), StoreError> {
         self.put(BACKUPS, &format!("{}.json", manifest.id), manifest.encode_with(Some(access))).await
     }
 
-    /// The objects of all segments; `now` in nanoseconds since the Unix epoch.
+    /// Lists all segment objects. `now` is in nanoseconds since the Unix epoch.
     pub async fn segments(&self, now: i64) -> Result<BTreeMap<String, Listed>, StoreError> {
         let found = self.list(SEGMENTS).await?.into_iter();
         Ok(found.map(|(name, found)| (name, Listed { bytes: found.bytes, age: age(now, found.written) })).collect())
     }
 
-    /// The bytes of a segment, as they are.
+    /// Downloads a segment without verifying it.
     pub async fn segment(&self, entry: &SegmentEntry) -> Result<Bytes, StoreError> {
         self.get(SEGMENTS, &entry.object()).await
     }
 
-    /// Begins to write a segment.
+    /// Starts uploading a segment.
     pub async fn upload(&self, entry: SegmentEntry) -> Result<Upload, StoreError> {
         let path = self.path(SEGMENTS, &entry.object());
         let large = entry.bytes > limits::BACKUP_PART_BYTES as u64;
@@ -293,8 +278,8 @@ impl Store {
         Ok(Upload { store: self.clone(), entry, name, parts, small: Vec::new(), hash: Box::new(Xxh3::new()), bytes: 0 })
     }
 
-    /// Everything that decides what may be removed, read in this order: a manifest on its way from `backups/` to
-    /// `retired/` is seen in one of them, and a file that is written meanwhile is young.
+    /// Lists everything needed to decide what can be deleted. The read order matters: a manifest that moves from `backups/` to `retired/`
+    /// is seen in at least one of them, and a segment that is written concurrently appears as recent.
     pub async fn catalogue(&self, now: i64) -> Result<Catalogue, StoreError> {
         let (mut live, mut retired) = (Vec::new(), Vec::new());
         for id in self.backups().await? {
@@ -315,7 +300,7 @@ impl Store {
         Ok(Catalogue { live, retired, files })
     }
 
-    /// Gives a backup up; its files stay a while.
+    /// Retires a backup. Its segments are kept for a grace period.
     pub async fn retire(&self, id: &str) -> Result<(), StoreError> {
         let name = format!("{id}.json");
         let bytes = self.get(BACKUPS, &name).await?;
@@ -323,17 +308,17 @@ impl Store {
         self.remove(BACKUPS, &name).await
     }
 
-    /// Removes a retired manifest.
+    /// Deletes a retired manifest.
     pub async fn forget(&self, id: &str) -> Result<(), StoreError> {
         self.remove(RETIRED, &format!("{id}.json")).await
     }
 
-    /// Removes a segment that nobody names.
+    /// Deletes a segment that no manifest references.
     pub async fn drop_segment(&self, object: &str) -> Result<(), StoreError> {
         self.remove(SEGMENTS, object).await
     }
 
-    /// How far the restore of a backup into a cluster has come; none where it never began.
+    /// Returns the progress of restoring a backup into a cluster, or `None` if that restore never started.
     pub async fn progress(&self, backup: &str, cluster: ClusterId) -> Result<Option<RestoreProgress>, StoreError> {
         match self.get(RESTORES, &RestoreProgress::object(backup, cluster)).await {
             Ok(bytes) => {
@@ -344,14 +329,14 @@ impl Store {
         }
     }
 
-    /// Notes how far a restore has come.
+    /// Saves the progress of a restore.
     pub async fn note(&self, progress: &RestoreProgress) -> Result<(), StoreError> {
         let name = RestoreProgress::object(&progress.backup, ClusterId(progress.cluster));
         self.put(RESTORES, &name, progress.encode()).await
     }
 }
 
-/// How often a request is tried, and how long: who waits for a backup should hear soon that nothing answers.
+/// Returns the retry limits for store requests. They are low so that an unreachable store is reported quickly.
 fn patience() -> RetryConfig {
     let (max_retries, retry_timeout) = (limits::BACKUP_STORE_RETRIES, limits::BACKUP_STORE_PATIENCE);
     RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() }
@@ -361,7 +346,7 @@ fn age(now: i64, written: i64) -> Duration {
     Duration::from_nanos(u64::try_from(now.saturating_sub(written)).unwrap_or(0))
 }
 
-/// The parts of a large object. A store keeps them, and asks for their price, until it is told that no more will come.
+/// A multipart upload. The store keeps, and bills for, the parts until the upload is completed or aborted.
 struct Parts(Option<WriteMultipart>);
 
 impl Parts {
@@ -383,7 +368,7 @@ impl Parts {
 }
 
 impl Drop for Parts {
-    /// Tells the store that nothing more will come. What it does not hear it removes by its own rules.
+    /// Aborts an unfinished upload. If the abort fails, cleanup is left to the store's own lifecycle rules.
     fn drop(&mut self) {
         if let Some(parts) = self.0.take()
             && let Ok(runtime) = Handle::try_current()
@@ -393,7 +378,7 @@ impl Drop for Parts {
     }
 }
 
-/// A segment on its way into a store. It is there, whole, when [`Upload::finish`] returned; before, it is not.
+/// A segment upload in progress. The object appears atomically when [`Upload::finish`] succeeds.
 pub struct Upload {
     store: Store,
     entry: SegmentEntry,
@@ -405,7 +390,7 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Adds the next piece, and waits while the store has enough of them on their way.
+    /// Appends the next chunk. Waits while the maximum number of parts is in flight.
     pub async fn push(&mut self, piece: &[u8]) -> Result<(), StoreError> {
         self.hash.update(piece);
         self.bytes += piece.len() as u64;
@@ -416,7 +401,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Completes the object, where what was added has length and hash of the segment, and looks that it is there.
+    /// Verifies the data's length and hash, completes the upload, and checks the size of the stored object.
     pub async fn finish(self) -> Result<(), StoreError> {
         let Self { store, entry, name, parts, small, hash, bytes } = self;
         if (bytes, hash.digest128()) != (entry.bytes, entry.hash) {
@@ -427,7 +412,7 @@ impl Upload {
             None => store.put(SEGMENTS, &entry.object(), small.into()).await?,
         }
         let path = store.path(SEGMENTS, &entry.object());
-        let there = store.objects.head(&path).await.map_err(store.failed("look at", &name))?;
+        let there = store.objects.head(&path).await.map_err(store.failed("check", &name))?;
         let (url, found, bytes) = (store.url.to_string(), there.size, entry.bytes);
         if found == bytes { Ok(()) } else { Err(StoreError::Cut { url, name, found, bytes }) }
     }
@@ -442,7 +427,7 @@ mod tests {
 
     use super::*;
 
-    /// Tells when it is given up.
+    /// A fake upload that signals when it is aborted.
     #[derive(Debug)]
     struct Billed(UnboundedSender<()>);
 
@@ -464,13 +449,13 @@ mod tests {
         where
             Self: 'a,
         {
-            self.0.send(()).expect("the test listens");
+            self.0.send(()).expect("the test holds the receiver");
             Box::pin(async { Ok(()) })
         }
     }
 
     #[tokio::test]
-    async fn a_store_hears_of_an_upload_that_nobody_ends() {
+    async fn dropping_an_unfinished_upload_aborts_it() {
         let (sender, mut given_up) = unbounded_channel();
         let mut parts = Parts::of(Box::new(Billed(sender.clone())));
         parts.push(b"some").await.unwrap();
@@ -479,6 +464,6 @@ mod tests {
         parts.push(b"some").await.unwrap();
         drop(parts);
         assert_eq!(given_up.recv().await, Some(()));
-        assert_eq!(given_up.recv().await, None, "the first one was whole");
+        assert_eq!(given_up.recv().await, None, "the finished upload must not be aborted");
     }
 }

@@ -1,6 +1,7 @@
-//! What is tuned inside a node. No operator is asked about it.
+//! Internal tuning parameters of a node. Operators cannot configure them.
 //!
-//! The defaults are the limits of the same names. Nothing may depend on one value of them: the simulation draws others.
+//! The defaults are the constants of the same names in `limits`. Code must not depend on a particular value, because the simulation
+//! randomizes them.
 
 use std::time::Duration;
 
@@ -9,28 +10,27 @@ use millpond::{consensus, limits, merging};
 
 use crate::supervision::Restart;
 
-/// The knobs of one node; all nodes of a cluster have the same.
+/// A node's tuning parameters. All nodes of a cluster use the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knobs {
-    /// Those of every replica.
     pub consensus: consensus::Knobs,
-    /// Raw bytes of one part of a request; a longer record is a part of its own.
+    /// The maximum raw size of one part of a request. A larger record gets a part of its own.
     pub part_bytes_max: usize,
-    /// Bytes of sub-batches that an ingester puts into one entry; a larger part travels alone.
+    /// The maximum bytes of sub-batches that an ingester puts into one Raft entry. A larger part gets an entry of its own.
     pub entry_bytes_max: usize,
-    /// Entries that an ingester keeps unanswered per shard.
+    /// The maximum number of unacknowledged entries per shard in an ingester.
     pub entries_in_flight_max: usize,
-    /// Bytes of one group commit.
+    /// The maximum size of one group commit.
     pub group_bytes_max: usize,
-    /// Bulk bytes outstanding on one link.
+    /// The maximum unacknowledged bulk bytes on one link.
     pub link_credit_bytes: usize,
-    /// How long no record may have come before a head of so many raw bytes is sealed for it.
+    /// The idle time after which a head is sealed, and the minimum raw size of such a head.
     pub head_rest: (Duration, u64),
-    /// Sizes of merged segments.
+    /// The segment sizes for compaction.
     pub merging: merging::Sizes,
-    /// What each use of memory may take; where nothing is said, the parts of what the operator allows.
+    /// The memory limit for each use. If `None`, the limits are derived from the configured total.
     pub memory: Option<MemoryPlan>,
-    /// The budget of actors whose loss must not disturb their siblings.
+    /// The restart policy of actors whose failure must not affect their siblings.
     pub isolated: Restart,
 }
 

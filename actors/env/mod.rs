@@ -1,7 +1,8 @@
-//! The one way out of an actor: clock, randomness, disk, peers and threads, handed down at start with the knobs.
+//! The environment of an actor: its only access to the clock, randomness, disk, peers and threads. It is passed to each actor at startup,
+//! together with the tuning knobs.
 //!
-//! Production fills it with the machine's own; the simulation with seeded ones. An actor that needs time to pass uses
-//! `tokio::time`, which the simulation pauses.
+//! Production uses the system implementations and the simulation uses seeded ones. For timers, actors use `tokio::time`, which the
+//! simulation pauses.
 
 pub mod knobs;
 
@@ -15,80 +16,80 @@ use millpond::storage::disk::Disk;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 
-/// Random bits for ids, jitter and election draws.
+/// A source of randomness for ids, jitter and election timeouts.
 pub trait Random: Send + Sync + fmt::Debug {
-    /// The next 64 bits.
+    /// Returns 64 random bits.
     fn draw(&self) -> u64;
 }
 
-/// Where blocking work runs.
+/// The thread pool on which blocking work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// The node's one log thread: writes and syncs of the WAL, in the order they were handed over.
+    /// The node's single WAL thread. Runs WAL writes and syncs in submission order.
     Log,
-    /// A pool for requests to store, and all else that a client waits for but queries.
+    /// Ingest requests and all other work that a client waits for, except queries.
     Work,
-    /// What queries do. Whoever hands it over has been given a turn, so it begins at once.
+    /// Query work. The query scheduler has already granted a time slice, so it starts immediately.
     Query,
-    /// A pool for heads that become segments. It takes long, and memory waits for it.
+    /// Sealing heads into segments. This is slow, and memory is not freed until it finishes.
     Seal,
-    /// A pool for segments that are merged, one at a time: nobody waits for it, and heads must not.
+    /// Segment compaction, one at a time. Nothing waits for it, and it must not delay sealing.
     Merge,
-    /// A pool for snapshots, after which a head lets go of what was sealed: never behind the next heads.
+    /// Snapshots, after which a head frees its sealed records. Separate so that they never queue behind later seals.
     Snapshot,
-    /// A pool for all other work on the files of groups: restoring, copying, reading through, removing.
+    /// All other work on the files of Raft groups: restoring, transferring, scrubbing and deleting.
     Files,
 }
 
-/// Runs work that blocks, off the asynchronous threads. The work sends its own result, as a message.
+/// Runs blocking work off the async threads. Each job sends its own result as a message.
 pub trait Blocking: Send + Sync + fmt::Debug {
-    /// Hands the work over and returns at once.
+    /// Submits the work and returns immediately.
     fn run(&self, lane: Lane, work: Box<dyn FnOnce() + Send>);
-    /// How much work of a pool runs at once, at least one.
+    /// Returns the number of jobs that a pool runs concurrently, at least one.
     fn workers(&self) -> usize;
 }
 
-/// The transport below the links: at most once, may drop, repeat and reorder, never blocks.
+/// The unreliable transport below the links. It never retries or blocks, and may drop, duplicate or reorder frames.
 pub trait PeerLink: Send + Sync + fmt::Debug {
     /// Sends one frame of at most `FRAME_BYTES_MAX` payload bytes to a peer's gateway.
     fn send(&self, to: NodeId, frame: Frame);
-    /// Nothing was heard from a peer for too long: drops its connection, so that a fresh one is made. A transport
-    /// without connections has nothing to drop.
+    /// Drops the connection to a peer that has been silent for too long, so that a new one is made. Does nothing in a connectionless
+    /// transport.
     fn reconnect(&self, _peer: NodeId) {}
 }
 
-/// What travels between gateways: a small header and a payload that is moved, not copied.
+/// A message between gateways: a small header and a payload that is moved, not copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The encoded `millpond::link` envelope.
     pub header: Bytes,
-    /// The payload; may be empty.
+    /// May be empty.
     pub payload: Bytes,
 }
 
-/// The end of the process, for what no restart can mend.
+/// Exits the process after a failure that an actor restart cannot fix.
 pub trait Halt: Send + Sync + fmt::Debug {
-    /// Ends the node at once, so that nothing later can be acknowledged on what is not durable.
+    /// Stops the node immediately, so that no later acknowledgement can depend on data that is not durable.
     fn halt(&self, end: End, why: &str);
 }
 
-/// Why a node ends itself; the exit codes of `millpond serve`.
+/// The reason that a node exits. The values are the exit codes of `millpond serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum End {
-    /// The supervision tree spent its restart budget (70, as in sysexits' EX_SOFTWARE).
+    /// The supervision tree exhausted its restart budget (70, EX_SOFTWARE in sysexits).
     Supervision = 70,
-    /// A write or sync of the WAL failed; what is on disk is unknown until it is read again (74, EX_IOERR).
+    /// A WAL write or sync failed, so the state on disk is unknown until recovery (74, EX_IOERR).
     Log = 74,
-    /// The data folder is an older copy. The node starts again, and sets it aside; where it cannot start itself again, somebody must
-    /// (75, EX_TEMPFAIL).
+    /// The data directory is a stale copy. The node restarts itself and quarantines it. If it cannot restart itself, it must be restarted
+    /// externally (75, EX_TEMPFAIL).
     Aside = 75,
-    /// The data folder is damaged or is not the one that the cluster knows (76, EX_PROTOCOL).
+    /// The data directory is damaged or is not the one that the cluster expects (76, EX_PROTOCOL).
     Store = 76,
 }
 
-/// Calls `then` when it is dropped by a panic: work on a worker thread has no supervisor, and who waits for it would
-/// hear nothing.
+/// Returns a guard that calls `then` if it is dropped during a panic. Work on a worker thread has no supervisor, so its caller would
+/// otherwise never be notified.
 pub fn on_panic(then: impl FnOnce()) -> impl Drop {
     struct OnPanic<F: FnOnce()>(Option<F>);
     impl<F: FnOnce()> Drop for OnPanic<F> {
@@ -103,30 +104,23 @@ pub fn on_panic(then: impl FnOnce()) -> impl Drop {
     OnPanic(Some(then))
 }
 
-/// Everything an actor may reach outside the actor system. Cheap to clone.
+/// Everything that an actor can access outside the actor system. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Env {
-    /// This node.
     pub node: NodeId,
-    /// This life of the process.
+    /// Identifies this run of the process.
     pub boot: Boot,
-    /// Wall-clock time.
     pub clock: Arc<dyn Clock>,
-    /// Random bits.
     pub random: Arc<dyn Random>,
-    /// The data folder.
+    /// The data directory.
     pub disk: Arc<dyn Disk>,
-    /// The other nodes.
     pub peers: Arc<dyn PeerLink>,
-    /// Threads that may block.
     pub blocking: Arc<dyn Blocking>,
-    /// The end of the process.
     pub halt: Arc<dyn Halt>,
-    /// What is tuned.
     pub knobs: Knobs,
 }
 
-/// Runs work at once, for tests.
+/// Runs work synchronously on the calling thread, for tests.
 #[cfg(test)]
 #[derive(Debug)]
 pub(crate) struct Inline;

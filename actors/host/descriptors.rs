@@ -1,8 +1,8 @@
-//! How many files and sockets the system lets this process have.
+//! The process's limit on open file descriptors.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Asks for as many as may be had, and says how many that are. What a process has unasked is often 1,024, far fewer than the
+/// Raises the soft limit to the hard limit and returns the resulting limit. The default is often 1,024, far fewer than the number of
 /// clients that a node serves.
 pub fn raise() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

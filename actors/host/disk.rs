@@ -1,7 +1,7 @@
-//! The data folder on the machine's own file system.
+//! The data directory on the host's file system.
 //!
-//! It is locked for one process: two would tear each other's log. Paths are relative and of the few characters that
-//! `millpond::storage::disk` allows, so that nothing from outside can name a file elsewhere.
+//! The directory is locked, because two processes would corrupt each other's WAL. Paths are relative and limited to the characters that
+//! `millpond::storage::disk` allows, so external input cannot name a file outside the directory.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write};
@@ -20,54 +20,50 @@ use super::descriptors;
 use super::open_files::OpenFiles;
 
 const LOCK: &str = "lock";
-/// Parts of one call: the kernel's own bound.
+/// The kernel's limit on the number of buffers in one vectored write.
 const PARTS_MAX: usize = 1_024;
-/// Zeros written at once where the file system cannot allocate.
+/// The buffer used to zero-fill a file if the file system does not support `fallocate`.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 
-/// Why a data folder cannot be used.
+/// The reason that a data directory cannot be used.
 #[derive(Debug, Error)]
 pub enum FolderError {
-    /// Another process has it.
-    #[error("the data folder {folder} is in use by process {holder}: stop it, or give this node a folder of its own")]
+    /// Another process holds the lock.
+    #[error("the data directory {folder} is in use by process {holder}: stop it, or give this node its own directory")]
     InUse {
-        /// The folder.
         folder: PathBuf,
-        /// What the lock file says of its holder.
+        /// The process id in the lock file.
         holder: String,
     },
-    /// It cannot be made or opened.
-    #[error("cannot use the data folder {folder}: {source}")]
+    /// The directory cannot be created or opened.
+    #[error("cannot use the data directory {folder}: {source}")]
     Unusable {
-        /// The folder.
         folder: PathBuf,
-        /// The system's own words.
         source: io::Error,
     },
 }
 
 impl FolderError {
-    /// An operator must act.
     pub fn class(&self) -> Class {
         Class::Fatal
     }
 }
 
-/// A data folder, locked for this process as long as this value lives.
+/// A data directory, locked by this process until the value is dropped.
 #[derive(Debug)]
 pub struct FolderDisk {
     root: PathBuf,
-    /// Files that are only read.
+    /// The files opened read-only.
     open_files: OpenFiles,
     /// Holds the lock until it is dropped.
     _lock: File,
 }
 
 impl FolderDisk {
-    /// Makes the folder if it is not there, and locks it.
+    /// Creates the directory if necessary and locks it.
     ///
     /// # Errors
-    /// [`FolderError::InUse`] where another process has it; [`FolderError::Unusable`] otherwise.
+    /// Returns [`FolderError::InUse`] if another process holds the lock, and [`FolderError::Unusable`] for any other failure.
     pub fn open(root: &Path) -> Result<Self, FolderError> {
         let unusable = |source| FolderError::Unusable { folder: root.to_owned(), source };
         fs::create_dir_all(root).map_err(unusable)?;
@@ -87,19 +83,19 @@ impl FolderDisk {
         if let Some(system) = kind.ok().and_then(copying) {
             tracing::warn!(
                 system,
-                "the data folder's file system has no reserve for a full disk: keep a tenth of it free, or use ext4 or XFS"
+                "the data directory is on a copy-on-write file system, which cannot reserve space for a full disk: keep 10% of it \
+                 free, or use ext4 or XFS"
             );
         }
         let most = (descriptors::raise() / limits::SEGMENTS_OPEN_SHARE).clamp(1, limits::SEGMENTS_OPEN_MAX);
         Ok(Self { root: root.to_owned(), open_files: OpenFiles::new(most), _lock: lock })
     }
 
-    /// The folder.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// A folder's path; the empty one is the data folder itself.
+    /// Resolves a subdirectory's path. The empty string means the data directory itself.
     fn folder(&self, folder: &str) -> io::Result<PathBuf> {
         if folder.is_empty() { Ok(self.root.clone()) } else { self.path(folder) }
     }
@@ -113,11 +109,11 @@ impl FolderDisk {
         if path.split('/').all(named) {
             return Ok(self.root.join(path));
         }
-        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path:?} is no path of a data folder")))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{path:?} is not a valid path in a data directory")))
     }
 }
 
-/// The name of a file system that writes what is changed to another place. Room that was set aside in a file is of no use there.
+/// Returns the file system's name if it is copy-on-write. Preallocating a file does not guarantee space for writes on such a system.
 fn copying(kind: u32) -> Option<&'static str> {
     match kind {
         0x9123_683e => Some("btrfs"),
@@ -202,7 +198,7 @@ impl Disk for FolderDisk {
 
     fn total_bytes(&self) -> io::Result<u64> {
         let system = rustix::fs::statvfs(&self.root)?;
-        // As `df` does: what only the system's administrator could write does not count.
+        // Like `df`, exclude the blocks reserved for root.
         let blocks = system.f_blocks.saturating_sub(system.f_bfree).saturating_add(system.f_bavail);
         Ok(blocks.saturating_mul(system.f_frsize))
     }
@@ -214,7 +210,7 @@ struct FolderFile {
 }
 
 impl FolderFile {
-    /// Writes all slices, in as few calls as the kernel allows.
+    /// Writes all slices with as few system calls as the kernel allows.
     fn write_slices(&self, mut offset: u64, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         while !slices.is_empty() {
             let some = &slices[..slices.len().min(PARTS_MAX)];
@@ -288,13 +284,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_systems_without_a_reserve_are_known() {
+    fn copy_on_write_file_systems_are_detected() {
         assert_eq!(copying(0x9123_683e), Some("btrfs"));
         assert_eq!(copying(0xef53), None, "ext4");
     }
 
     #[test]
-    fn room_that_is_set_aside_has_blocks_and_no_length() {
+    fn reserve_allocates_blocks_without_changing_the_length() {
         let folder = tempfile::tempdir().unwrap();
         let disk = FolderDisk::open(folder.path()).unwrap();
         let file = disk.open("file", OpenMode::CreateNew).unwrap();
@@ -305,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_process_on_the_same_folder_is_refused() {
+    fn a_locked_directory_cannot_be_opened_again() {
         let folder = tempfile::tempdir().unwrap();
         let disk = FolderDisk::open(folder.path()).unwrap();
         let error = FolderDisk::open(folder.path()).unwrap_err();
@@ -315,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_cannot_leave_the_folder() {
+    fn a_path_cannot_escape_the_directory() {
         let folder = tempfile::tempdir().unwrap();
         let disk = FolderDisk::open(folder.path()).unwrap();
         for path in ["../x", "/etc/passwd", "wal/../../x", "", "a//b", ".hidden", "sp ace"] {
@@ -325,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn many_parts_are_written_one_after_the_other() {
+    fn vectored_writes_and_file_operations_work() {
         let folder = tempfile::tempdir().unwrap();
         let disk = FolderDisk::open(folder.path()).unwrap();
         disk.make_folder("a/b").unwrap();
@@ -353,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_in_a_folder_is_found_again() {
+    fn a_wal_is_recovered_from_a_real_directory() {
         let folder = tempfile::tempdir().unwrap();
         let options =
             WalOptions { segment_bytes: 1 << 20, bytes_max: 8 << 20, reserve_bytes: 64 << 10, pin_bytes_max: 4 << 10 };

@@ -1,8 +1,8 @@
-//! `disk`: looks at how full the disk is, and shows it on the board.
+//! `disk`: monitors disk usage and publishes it in the shared node state.
 //!
-//! Parent: `node`. It looks once a second on a worker thread, says in the log when a mark is reached or left, and sends
-//! nothing: who admits requests and who leads reads the board. A restart loses nothing. The log-writer finds out by itself
-//! when nothing more can be written; this one speaks up before.
+//! Parent: `node`. It checks once per second on a worker thread and logs when a watermark is crossed. It sends no messages: ingest
+//! admission and leaders read the shared state. A restart loses nothing. The WAL writer detects a completely full disk by itself; this
+//! actor warns before that happens.
 
 use std::io;
 use std::sync::Arc;
@@ -14,35 +14,30 @@ use crate::board::{Board, Fill, Mark};
 use crate::env::{Env, Lane};
 use crate::supervision::{Actor, ActorError, Own};
 
-/// What the watch is told.
 #[derive(Debug)]
 pub enum DiskWatchMessage {
-    /// Look again.
+    /// Checks the disk usage.
     Look,
-    /// Bytes free and in all, or why they cannot be known.
+    /// The free and total bytes.
     Seen(io::Result<(u64, u64)>),
 }
 
-/// Watches the disk.
+/// The actor that monitors disk usage.
 #[derive(Debug)]
 pub struct DiskWatch;
 
-/// What a watch starts with.
 #[derive(Debug)]
 pub struct DiskWatchArguments {
-    /// Where the marks are.
+    /// Contains the watermarks.
     pub limits: Limits,
-    /// Where it shows what it saw.
     pub board: Board,
-    /// Disk and threads.
     pub env: Env,
 }
 
-/// The state of a watch.
 #[derive(Debug)]
 pub struct DiskWatchState {
     arguments: DiskWatchArguments,
-    /// A worker thread looks.
+    /// Whether a check is running on a worker thread.
     looking: bool,
 }
 
@@ -73,7 +68,7 @@ impl Actor for DiskWatch {
                 let (disk, myself) = (Arc::clone(&state.arguments.env.disk), myself.clone());
                 let look = move || {
                     let seen = disk.free_bytes().and_then(|free| Ok((free, disk.total_bytes()?)));
-                    // A life that ended does not want to know.
+                    // The send fails only if this incarnation of the actor has stopped.
                     let _ = myself.cast(DiskWatchMessage::Seen(seen));
                 };
                 state.arguments.env.blocking.run(Lane::Work, Box::new(look));
@@ -82,7 +77,7 @@ impl Actor for DiskWatch {
                 state.looking = false;
                 match seen {
                     Ok((free, total)) => state.seen(myself, free, total),
-                    Err(error) => tracing::warn!(%error, "how full the disk is cannot be known"),
+                    Err(error) => tracing::warn!(%error, "cannot determine disk usage"),
                 }
             }
         }
@@ -104,13 +99,13 @@ impl DiskWatchState {
     }
 }
 
-/// Says in the log that the disk went from one mark to another.
+/// Logs a change of watermark.
 fn tell(before: Mark, fill: &Fill) {
     let (used, free_bytes) = (fill.used_percent(), fill.free_bytes);
     match fill.mark {
-        Mark::None => tracing::info!(used_percent = used, free_bytes, "the disk has room again"),
+        Mark::None => tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark"),
         Mark::Warning if before == Mark::Refusing => {
-            tracing::warn!(used_percent = used, free_bytes, "ingest is taken again; the disk is still filling up");
+            tracing::warn!(used_percent = used, free_bytes, "ingest is accepted again; disk usage is still above the warning watermark");
         }
         Mark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
         Mark::Refusing => {
@@ -119,9 +114,10 @@ fn tell(before: Mark, fill: &Fill) {
     }
 }
 
-/// The mark that is reached; the fill has the one before. One that was reached before is left only a percent of the disk
-/// below it: what retention, recycling and other programs give and take would move it back and forth. A mark at 100 % is
-/// none.
+/// Returns the current watermark. `fill.mark` is the previous one.
+///
+/// A watermark is cleared only once usage is 1% of the disk below it. Without this hysteresis, retention, WAL file recycling and other
+/// programs would make it flap. A watermark of 100% is disabled.
 fn reached(fill: &Fill, limits: &Limits) -> Mark {
     let used = fill.used_percent();
     let at = |mark: Mark, percent: u64, free: u64| {
@@ -161,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_reached_at_its_percent_and_left_one_below() {
+    fn a_watermark_is_set_at_its_percentage_and_cleared_one_percent_below() {
         let wanted = limits((85, 95), (u64::MAX, u64::MAX));
         let at = |before, free| reached(&of(before, free, 1_000), &wanted);
         assert_eq!(at(Mark::None, 151), Mark::None);
@@ -169,20 +165,20 @@ mod tests {
         assert_eq!((at(Mark::Warning, 160), at(Mark::Warning, 161)), (Mark::Warning, Mark::None));
         assert_eq!((at(Mark::Warning, 51), at(Mark::Warning, 50)), (Mark::Warning, Mark::Refusing));
         assert_eq!((at(Mark::Refusing, 60), at(Mark::Refusing, 61)), (Mark::Refusing, Mark::Warning));
-        assert_eq!(reached(&of(Mark::None, 0, 0), &wanted), Mark::None, "nothing is known");
+        assert_eq!(reached(&of(Mark::None, 0, 0), &wanted), Mark::None, "the disk size is unknown");
         assert_eq!(reached(&of(Mark::None, 0, u64::MAX), &wanted), Mark::Refusing);
         let none = limits((100, 100), (u64::MAX, u64::MAX));
-        assert_eq!(reached(&of(Mark::None, 0, u64::MAX), &none), Mark::None, "no mark was wanted");
+        assert_eq!(reached(&of(Mark::None, 0, u64::MAX), &none), Mark::None, "the watermarks are disabled");
     }
 
     #[test]
-    fn a_large_disk_has_room_though_its_percent_is_reached() {
+    fn a_watermark_also_requires_low_free_space() {
         let wanted = limits((85, 95), (30, 8));
         let at = |before, free| reached(&of(before, free, 1_000), &wanted);
         assert_eq!((at(Mark::None, 31), at(Mark::None, 30)), (Mark::None, Mark::Warning));
         assert_eq!((at(Mark::Warning, 40), at(Mark::Warning, 41)), (Mark::Warning, Mark::None));
         assert_eq!((at(Mark::Warning, 9), at(Mark::Warning, 8)), (Mark::Warning, Mark::Refusing));
         assert_eq!((at(Mark::Refusing, 18), at(Mark::Refusing, 19)), (Mark::Refusing, Mark::Warning));
-        assert_eq!(reached(&of(Mark::None, 1, 10), &wanted), Mark::Warning, "a small disk goes by its percent");
+        assert_eq!(reached(&of(Mark::None, 1, 10), &wanted), Mark::Warning, "the percentage decides on a small disk");
     }
 }

@@ -1,4 +1,4 @@
-//! The machine that a node runs on: its disk, clock and threads, what its files say, and where its log goes.
+//! The host that a node runs on: its disk, clock, threads, configuration files and server log.
 
 pub mod descriptors;
 pub mod disk;

@@ -1,8 +1,7 @@
-//! Files that are only read, of which a bounded number is open at a time: a node has thousands of segments, and its system may let it
-//! have hundreds of files.
+//! A bounded cache of descriptors for read-only files. A node has thousands of segments but may be limited to hundreds of open files.
 //!
-//! A file that was closed is opened again by its name when it is next read. So one that is about to lose its name while somebody may
-//! still read it is opened first, and stays open as long as they have it.
+//! A closed file is reopened by path on its next read. So before a file that is still in use is deleted or renamed, it is opened and then
+//! stays open until its last handle is dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -14,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use millpond::storage::disk::DiskFile;
 
-/// The files of one folder. Clones share them.
+/// The read-only files of one data directory. Clones share the cache.
 #[derive(Clone, Debug)]
 pub(super) struct OpenFiles(Arc<Shared>);
 
@@ -26,22 +25,22 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Those that are open and may be closed, the next to go first.
+    /// The open files that may be closed, in eviction order.
     open: VecDeque<Weak<ReadFile>>,
-    /// Whoever may be read, by its name.
+    /// All live handles, by path.
     named: BTreeMap<PathBuf, Vec<Weak<ReadFile>>>,
 }
 
-/// A file that is only read.
+/// A handle to a read-only file.
 #[derive(Debug)]
 struct ReadFile {
     myself: Weak<Self>,
     path: PathBuf,
     files: OpenFiles,
     file: Mutex<Option<Arc<File>>>,
-    /// Whether it was read since it was last looked at as one to be closed.
+    /// Whether the file was read since it was last considered for eviction.
     is_used: AtomicBool,
-    /// Whether its name is gone or about to go.
+    /// Whether the file was, or is about to be, deleted or renamed.
     is_nameless: AtomicBool,
 }
 
@@ -50,12 +49,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl OpenFiles {
-    /// At most so many are open.
+    /// Creates a cache that keeps at most `most` files open.
     pub(super) fn new(most: usize) -> Self {
         Self(Arc::new(Shared { most, state: Mutex::default() }))
     }
 
-    /// Opens a file.
     pub(super) fn open(&self, path: PathBuf) -> io::Result<Arc<dyn DiskFile>> {
         let file = Arc::new(File::open(&path)?);
         let read = Arc::new_cyclic(|myself| ReadFile {
@@ -71,9 +69,9 @@ impl OpenFiles {
         Ok(read)
     }
 
-    /// One more is open: closes those that were not read for longest, until there are not too many.
+    /// Registers a newly opened file and closes the least recently read files until the limit is met.
     fn opened(&self, read: &Arc<ReadFile>) {
-        // Whoever is dropped last tells the state, which must be free then.
+        // Dropping the last handle to a file locks the state, so these must be dropped after the lock is released.
         let mut looked_at = Vec::new();
         let mut state = locked(&self.0.state);
         if read.is_nameless.load(Ordering::Relaxed) {
@@ -94,7 +92,7 @@ impl OpenFiles {
         drop(state);
     }
 
-    /// A file, or all in a folder, is about to lose its name: whoever has it keeps it open.
+    /// Keeps the file at `path`, or all files below it, open for existing handles. Call this before deleting or renaming the path.
     pub(super) fn lose_name(&self, path: &Path) -> io::Result<()> {
         let lost: Vec<Arc<ReadFile>> = {
             let mut state = locked(&self.0.state);
@@ -112,7 +110,7 @@ impl OpenFiles {
             lost
         };
         lost.iter().try_for_each(|file| match file.open() {
-            // Somebody removed it by hand: whoever reads it hears of that.
+            // The file was deleted externally. The next read reports the error.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             opened => opened.map(drop),
         })
@@ -120,7 +118,7 @@ impl OpenFiles {
 }
 
 impl ReadFile {
-    /// The file, and whether it was closed.
+    /// Returns the open file, and whether it had to be reopened.
     fn open(&self) -> io::Result<(Arc<File>, bool)> {
         let mut file = locked(&self.file);
         if let Some(file) = &*file {
@@ -141,7 +139,7 @@ impl ReadFile {
     }
 
     fn refuse<T>(&self) -> io::Result<T> {
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} is only read", self.path.display())))
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{} is open read-only", self.path.display())))
     }
 }
 
@@ -199,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_closed_and_opened_again_and_outlive_their_names() {
+    fn evicted_files_are_reopened_and_stay_readable_after_deletion() {
         let folder = tempfile::tempdir().unwrap();
         let files = OpenFiles::new(3);
         let path = |at: usize| folder.path().join(format!("{at:02}"));
@@ -222,7 +220,7 @@ mod tests {
             files.lose_name(&path(at)).unwrap();
             std::fs::remove_file(path(at)).unwrap();
         }
-        assert!((0..20).all(|at| read(at) == at), "whoever had a file still reads it");
+        assert!((0..20).all(|at| read(at) == at), "existing handles can still read deleted files");
         assert!(files.open(path(0)).is_err());
         drop(held);
         let state = locked(&files.0.state);

@@ -1,4 +1,4 @@
-//! Reads the files of [`millpond::config`]: a node file, and the cluster file that it names.
+//! Loads the files of [`millpond::config`]: a node file and the cluster file that it refers to.
 
 use std::fs;
 use std::io;
@@ -6,38 +6,32 @@ use std::path::{Path, PathBuf};
 
 use millpond::config::{ClusterFile, Config, ConfigError, NodeFile};
 
-/// A settings file in bytes; a larger one is none.
+/// The maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why settings could not be read.
+/// The reason that the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// The file cannot be read.
     #[error("{}: {source}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// It is far too large to be a settings file.
-    #[error("{}: {bytes} bytes, a settings file has at most {FILE_BYTES_MAX}", path.display())]
+    #[error("{}: the file has {bytes} bytes, but a configuration file may have at most {FILE_BYTES_MAX}", path.display())]
     TooLarge {
-        /// The file.
         path: PathBuf,
-        /// Its size.
         bytes: u64,
     },
-    /// What it says is wrong.
+    /// The file's content is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
 
-/// Reads a node file and its cluster file; without a path, nothing is configured. `change` stands for the command
-/// line: it alters what the node file says before the rules check it.
+/// Loads a node file and its cluster file, or the defaults if `path` is `None`. `change` applies command-line overrides to the node file
+/// before validation.
 ///
 /// # Errors
-/// The first file that cannot be read, or the first rule that is broken.
+/// Returns the first read or validation error.
 pub fn load(path: Option<&Path>, change: impl FnOnce(&mut NodeFile)) -> Result<Config, SettingsError> {
     let Some(path) = path else {
         let mut node = NodeFile::default();
@@ -87,13 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn every_shipped_node_file_can_be_run_beside_its_cluster() {
+    fn the_example_configurations_are_valid() {
         let mut clusters: BTreeMap<PathBuf, (u64, usize, BTreeSet<String>)> = BTreeMap::new();
         for file in shipped() {
             let config = load(Some(&file), |_| {}).unwrap();
             let of_cluster = clusters.entry(file.parent().unwrap().to_owned()).or_default();
             *of_cluster = (config.cluster.fingerprint(), config.cluster.nodes.len(), std::mem::take(&mut of_cluster.2));
-            assert!(of_cluster.2.insert(config.node.data.clone()), "{}: its data folder is another's", file.display());
+            assert!(of_cluster.2.insert(config.node.data.clone()), "{}: another node uses the same data directory", file.display());
             assert!(config.node.http.ip().is_loopback() && !config.node.insecure && !config.node.fault_injection);
         }
         let shape: Vec<(usize, usize)> = clusters.values().map(|(_, nodes, files)| (*nodes, files.len())).collect();
@@ -110,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_is_named() {
+    fn the_error_for_a_missing_file_includes_its_path() {
         let error = load(Some(Path::new("nowhere/node.toml")), |_| {}).unwrap_err();
         assert!(error.to_string().starts_with("nowhere/node.toml: "), "{error}");
     }

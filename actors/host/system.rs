@@ -1,4 +1,4 @@
-//! The machine's own clock, randomness, threads and end, for `Env` in production.
+//! The production implementations of `Env`: system clock, randomness, threads and process exit.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::process::CommandExt;
@@ -14,7 +14,6 @@ use tokio::task::JoinHandle;
 use crate::clock::Clock;
 use crate::env::{Blocking, End, Frame, Halt, Lane, PeerLink, Random};
 
-/// The wall clock of the machine.
 #[derive(Debug)]
 pub struct MachineClock;
 
@@ -25,8 +24,7 @@ impl Clock for MachineClock {
     }
 }
 
-/// Random bits from the seeds that the standard library draws for its hash tables. They name things and spread
-/// timers; nothing secret is made of them.
+/// Randomness from the standard library's hash table seeds. Used for ids and timer jitter, never for secrets.
 #[derive(Debug)]
 pub struct MachineRandom;
 
@@ -36,8 +34,8 @@ impl Random for MachineRandom {
     }
 }
 
-/// One log thread, and tokio's blocking threads for the rest, of each pool at most so many at once; of merges one. Queries have
-/// turns instead of a pool.
+/// One WAL thread, plus pools on tokio's blocking threads for all other work. Each pool has a concurrency limit, which is one for
+/// compaction. Queries are limited by the query scheduler instead of a pool.
 #[derive(Debug)]
 pub struct MachineThreads {
     log: Mutex<mpsc::Sender<Box<dyn FnOnce() + Send>>>,
@@ -46,7 +44,7 @@ pub struct MachineThreads {
     runtime: tokio::runtime::Handle,
 }
 
-/// Places of the pools. One that has much to do takes no place of another; the machine's cores they share.
+/// The permits of each pool. A busy pool cannot take another pool's permits, but all pools share the CPU cores.
 #[derive(Debug)]
 struct Pools {
     work: Arc<Semaphore>,
@@ -57,10 +55,7 @@ struct Pools {
 }
 
 impl MachineThreads {
-    /// Starts the log thread; each pool has as many places as the machine has cores.
-    ///
-    /// # Errors
-    /// When the thread cannot be started.
+    /// Starts the WAL thread. Each pool except compaction gets one permit per CPU core.
     pub fn start() -> std::io::Result<Self> {
         let (log, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         std::thread::Builder::new().name("log".to_owned()).spawn(move || {
@@ -77,7 +72,7 @@ impl MachineThreads {
     fn run_in(&self, pool: &Arc<Semaphore>, work: Box<dyn FnOnce() + Send>) {
         let pool = Arc::clone(pool);
         self.runtime.spawn(async move {
-            let place = pool.acquire_owned().await.expect("it is never closed");
+            let place = pool.acquire_owned().await.expect("the semaphore is never closed");
             let done = tokio::task::spawn_blocking(move || {
                 work();
                 drop(place);
@@ -87,21 +82,21 @@ impl MachineThreads {
     }
 }
 
-/// Waits for the end of work on a worker thread.
+/// Waits for a job on a worker thread and logs if it panicked.
 async fn ended(work: JoinHandle<()>) {
     if let Err(error) = work.await {
-        tracing::error!(%error, "work on a worker thread panicked; who waits for it hears nothing");
+        tracing::error!(%error, "a job on a worker thread panicked; its caller will get no response");
     }
 }
 
-/// Ends the process when the log thread panics: the WAL it held is gone, and what it wrote last is unknown.
+/// Exits the process if the WAL thread panics, because the WAL handle is lost and the outcome of its last write is unknown.
 struct LogThread;
 
 impl Drop for LogThread {
     fn drop(&mut self) {
         if std::thread::panicking() {
             MachineEnd
-                .halt(End::Log, "the log thread panicked; start the node again, recovery decides what is durable");
+                .halt(End::Log, "the WAL thread panicked; restart the node to recover the durable state");
         }
     }
 }
@@ -115,7 +110,7 @@ impl Blocking for MachineThreads {
         match lane {
             Lane::Log => {
                 let log = self.log.lock().expect("sending does not panic");
-                // The channel closes only when the log thread has panicked, and that ends the process.
+                // The channel closes only if the WAL thread panicked, which exits the process.
                 let _ = log.send(work);
             }
             Lane::Work => self.run_in(&self.pools.work, work),
@@ -128,7 +123,7 @@ impl Blocking for MachineThreads {
     }
 }
 
-/// The peers of a node that has none.
+/// The transport of a node without peers.
 #[derive(Debug)]
 pub struct NoPeers;
 
@@ -136,26 +131,26 @@ impl PeerLink for NoPeers {
     fn send(&self, _: NodeId, _: Frame) {}
 }
 
-/// Ends the process.
+/// Exits the process.
 #[derive(Debug)]
 pub struct MachineEnd;
 
 impl Halt for MachineEnd {
     fn halt(&self, end: End, why: &str) {
-        tracing::error!(code = end as u8, error = why, "the node ends itself");
+        tracing::error!(code = end as u8, error = why, "the node is exiting");
         eprintln!("millpond: {why}");
         if end == End::Aside {
             let error = start_again();
-            tracing::error!(%error, "the node cannot start itself again");
+            tracing::error!(%error, "the node cannot restart itself");
         }
         std::process::exit(i32::from(end as u8));
     }
 }
 
-/// Puts a fresh process with the same command line in the place of this one. Returns only where that fails.
+/// Replaces this process with a new one that has the same command line. Returns only on failure.
 fn start_again() -> std::io::Error {
     let mut words = std::env::args_os();
     let name = words.next().unwrap_or_default();
-    // Finds this build also where another one was installed meanwhile.
+    // This path refers to the running binary even if another version was installed since it started.
     Command::new("/proc/self/exe").arg0(name).args(words).exec()
 }

@@ -1,10 +1,10 @@
-//! What the node says of itself, as `tracing` events: for people on a terminal, one JSON object a line otherwise.
+//! The server log: `tracing` events, formatted for people on a terminal and as one JSON object per line otherwise.
 //!
-//! Fields have fixed names, so that they can be searched for: `node`, `shard`, `replica`, `term`, `index`, `actor`,
-//! `peer`, `error`. An event has one short sentence and no value inside it.
+//! Fields have fixed names so that they are searchable: `node`, `shard`, `replica`, `term`, `index`, `actor`, `peer`, `error`. An event's
+//! message is one short sentence with no interpolated values.
 //!
-//! `MILLPOND_LOG` chooses what is said, in the form `level,target=level`. The default is `info`; the actor engine and
-//! its cluster part are kept at `warn`: the transport says in the words of this node what they report.
+//! `MILLPOND_LOG` sets the filter, in the form `level,target=level`. The default is `info`, with `ractor` and `ractor_cluster` at `warn`
+//! because the transport logs the same events in this node's own terms.
 
 use std::io::IsTerminal;
 use std::panic::PanicHookInfo;
@@ -13,31 +13,26 @@ use millpond::config::LogFormat;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
-/// The environment variable that chooses what is said.
+/// The environment variable that sets the log filter.
 pub const FILTER_VARIABLE: &str = "MILLPOND_LOG";
 
 const FILTER: &str = "info,ractor=warn,ractor_cluster=warn";
 
-/// Why telemetry did not start.
+/// The reason that logging could not be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter has a wrong form.
-    #[error("{FILTER_VARIABLE}={text}: {source}; write for example info,millpond_actors=debug")]
+    /// The filter is malformed.
+    #[error("{FILTER_VARIABLE}={text}: {source}; use for example info,millpond_actors=debug")]
     Filter {
-        /// What it says.
         text: String,
-        /// What is wrong with it.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// Something else in this process receives the events already.
+    /// A global subscriber is already installed.
     #[error("telemetry was started twice")]
     Started,
 }
 
-/// Starts it for the whole process, on standard error, and makes panics events.
-///
-/// # Errors
-/// See [`TelemetryError`].
+/// Installs the global subscriber, which writes to standard error, and a hook that logs panics.
 pub fn start(format: LogFormat) -> Result<(), TelemetryError> {
     let filter = filter(std::env::var(FILTER_VARIABLE).ok().as_deref())?;
     let events =
@@ -57,7 +52,7 @@ pub fn start(format: LogFormat) -> Result<(), TelemetryError> {
     Ok(())
 }
 
-/// A filter given by the user comes after the default, so that it need not repeat what it leaves alone.
+/// Builds the filter. The user's directives are appended to the default, so they only need to list what differs.
 fn filter(chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
     let text = match chosen.map(str::trim).filter(|text| !text.is_empty()) {
         Some(chosen) => format!("{FILTER},{chosen}"),
@@ -69,9 +64,9 @@ fn filter(chosen: Option<&str>) -> Result<EnvFilter, TelemetryError> {
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let payload = panic.payload();
     let text = payload.downcast_ref::<&str>().copied();
-    let said = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no text");
+    let said = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
     let place = panic.location().map(ToString::to_string).unwrap_or_default();
-    tracing::error!(error = said, place, "a panic");
+    tracing::error!(error = said, place, "a thread panicked");
 }
 
 #[cfg(test)]
@@ -79,14 +74,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engine_stays_quiet_unless_asked() {
+    fn ractor_stays_at_warn_unless_named_in_the_filter() {
         let shown = filter(Some("debug")).unwrap().to_string();
         assert!(shown.contains("debug") && shown.contains("ractor=warn") && shown.contains("ractor_cluster=warn"));
         assert!(filter(Some("ractor=trace")).unwrap().to_string().contains("ractor=trace"));
     }
 
     #[test]
-    fn a_filter_of_the_wrong_form_is_refused_with_an_example() {
+    fn a_malformed_filter_is_rejected_with_an_example() {
         let refused = filter(Some("a=b=c")).unwrap_err().to_string();
         assert!(refused.contains("MILLPOND_LOG") && refused.contains("for example"), "{refused}");
     }

@@ -1,7 +1,7 @@
-//! `issuers`: has the keys of those whose signed tokens are accepted, and judges such tokens.
+//! `issuers`: caches the keys of trusted JWT issuers and validates signed tokens.
 //!
-//! Parent: `node`. It reads keys from files and from the issuers' URLs, every few minutes and when a token comes whose key is not
-//! known. Whoever judges a request reads what it has. While an issuer is away its last keys count. A restart reads them anew.
+//! Parent: `node`. It loads keys from files and from the issuers' URLs every few minutes, and whenever a token has an unknown key. Request
+//! authentication reads the cached keys. While an issuer is unreachable, its last keys stay valid. A restart reloads them.
 
 mod sign_in;
 
@@ -25,7 +25,6 @@ use self::sign_in::Endpoints;
 pub use self::sign_in::{Grant, Provider, SignInError, Tokens};
 use crate::supervision::{Actor, ActorError, Own};
 
-/// What a token says.
 type Claims = Map<String, Value>;
 /// The claims of a token, and the entries of the cluster file that accept its signature and audience, in order.
 type Judged = Arc<(Claims, Vec<usize>)>;
@@ -36,19 +35,19 @@ struct Known {
     issuer: Issuer,
     /// The keys as last read; `None` until they have been read once.
     keys: watch::Sender<Option<JwkSet>>,
-    /// Where people sign in, and the client that has reached the issuer.
+    /// The issuer's sign-in endpoints, and the HTTP client that fetched them.
     endpoints: watch::Sender<Option<(Endpoints, reqwest::Client)>>,
 }
 
-/// Those whose tokens are accepted. Cheap to clone.
+/// The trusted issuers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Issuers {
     known: Arc<[Known]>,
-    /// Told when a key is missing.
+    /// Incremented to request a reload when a key is missing.
     missing: Arc<watch::Sender<u64>>,
-    /// Tokens that were judged, with what they say: to judge one takes as long as ten requests.
+    /// A cache of verified tokens. Verifying a token takes as long as ten requests.
     judged: Arc<Mutex<BTreeMap<TokenHash, Judged>>>,
-    /// Places for sign-ins that wait for an issuer.
+    /// Limits the number of sign-ins that wait for an issuer.
     sign_ins: Arc<Semaphore>,
 }
 
@@ -77,13 +76,13 @@ impl Known {
         let keys = self.keys.borrow();
         let named = |key: &&Jwk| header.kid.is_none() || key.common.key_id == header.kid;
         if !self.issuer.algorithms.iter().any(|signature| algorithm(*signature) == header.alg) {
-            return Err(refused(format!("it is signed with {:?}, which the cluster file does not name", header.alg)));
+            return Err(refused(format!("it is signed with {:?}, which the cluster file does not allow", header.alg)));
         }
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.issuer.issuer]);
         validation.set_audience(&[&self.issuer.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        // The clock of this node is not the machine's.
+        // Expiry is checked against the node's clock, which may differ from the system clock.
         validation.validate_exp = false;
         let keys = keys.as_ref().ok_or_else(|| AccessError::KeysUnread { issuer: self.issuer.issuer.clone() })?;
         let mut error = AccessError::NoKey { issuer: self.issuer.issuer.clone() };
@@ -99,7 +98,7 @@ impl Known {
 }
 
 impl Issuers {
-    /// Those of a cluster file. Nothing is known of their keys yet.
+    /// Creates the issuers of a cluster file, with no keys loaded yet.
     pub fn new(issuers: &[Issuer]) -> Self {
         let known = |issuer: &Issuer| Known {
             issuer: issuer.clone(),
@@ -110,20 +109,19 @@ impl Issuers {
         Self { known: issuers.iter().map(known).collect(), missing: Arc::default(), judged: Arc::default(), sign_ins }
     }
 
-    /// Whether there is any.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
-    /// Whether a token is a signed one, and not one that this cluster gave out.
+    /// Returns whether issuers are configured and `token` looks like a JWT rather than a token that this cluster issued.
     pub fn are_asked(&self, token: &str) -> bool {
         !self.is_empty() && token.split('.').count() == 3
     }
 
-    /// Who shows a signed token; `hash` is that of the token, `now` in nanoseconds since the Unix epoch.
+    /// Authenticates a signed token. `hash` is the token's hash and `now` is in nanoseconds since the Unix epoch.
     ///
     /// # Errors
-    /// `KeysUnread` or `NoKey` if its key may be known a moment later; `Claims` where it is not good.
+    /// Returns `KeysUnread` or `NoKey` if the key may become available shortly, and `Claims` if the token is invalid.
     pub fn identify(&self, token: &str, hash: TokenHash, now: i64) -> Result<Identity, AccessError> {
         let judged = self.judged.lock().unwrap_or_else(PoisonError::into_inner).get(&hash).cloned();
         let judged = match judged {
@@ -162,7 +160,7 @@ impl Issuers {
             }
             match verified {
                 Ok(()) => entries.push(at),
-                // The first entry that fits counts, and this one might.
+                // The first matching entry wins, and this one might match once its keys are loaded.
                 Err(unread @ AccessError::KeysUnread { .. }) if entries.is_empty() => return Err(unread),
                 Err(why) => error = why,
             }
@@ -170,7 +168,7 @@ impl Issuers {
         if entries.is_empty() { Err(error) } else { Ok(Arc::new((claims, entries))) }
     }
 
-    /// Takes the keys that an issuer has now. What an earlier one has signed is judged anew.
+    /// Stores an issuer's current keys. If they changed, clears the cache so that tokens are verified again.
     fn learn(&self, at: usize, keys: JwkSet) {
         let changed = self.known[at].keys.send_if_modified(|before| {
             let changed = before.as_ref() != Some(&keys);
@@ -182,7 +180,7 @@ impl Issuers {
         }
     }
 
-    /// Waits until keys were read again.
+    /// Waits until the keys of any issuer change.
     pub async fn changed(&self) {
         let waits = self.known.iter().map(|known| {
             let mut keys = known.keys.subscribe();
@@ -192,20 +190,18 @@ impl Issuers {
     }
 }
 
-/// What the keeper of keys is told.
 #[derive(Debug)]
 pub enum IssuersMessage {
-    /// Read all keys.
+    /// Reloads all keys.
     Read,
-    /// A token came whose key is not known.
+    /// A token had an unknown key.
     Missing,
 }
 
-/// Keeps the keys.
+/// The actor that loads the issuers' keys.
 #[derive(Debug)]
 pub struct IssuersActor;
 
-/// The state of a keeper.
 #[derive(Debug)]
 pub struct IssuersState {
     issuers: Issuers,
@@ -219,7 +215,7 @@ impl Actor for IssuersActor {
     type State = IssuersState;
 
     async fn pre_start(&self, myself: &Own<IssuersMessage>, issuers: Issuers) -> Result<IssuersState, ActorError> {
-        // `reqwest` was built without a provider of its own; one that is there already is the same.
+        // `reqwest` is built without a crypto provider. If one is already installed, it is this same one.
         drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let client = reqwest::Client::builder().timeout(limits::ISSUER_DEADLINE).build()?;
         let (watcher, mut missing) = (myself.clone(), issuers.missing.subscribe());
@@ -258,11 +254,11 @@ async fn read(issuers: &Issuers, at: usize, client: &reqwest::Client) {
     };
     match keys.and_then(|keys| serde_json::from_slice::<JwkSet>(&keys).map_err(|error| error.to_string())) {
         Ok(keys) => issuers.learn(at, keys),
-        Err(error) => tracing::warn!(issuer = issuer.issuer, error, "the keys of an issuer cannot be read"),
+        Err(error) => tracing::warn!(issuer = issuer.issuer, error, "cannot load the keys of an issuer"),
     }
 }
 
-/// The keys of an issuer, as its URL says where they are.
+/// Fetches an issuer's keys through OpenID Connect discovery.
 async fn fetch(Known { issuer, endpoints, .. }: &Known, client: &reqwest::Client) -> Result<Vec<u8>, String> {
     let about = format!("{}/.well-known/openid-configuration", issuer.issuer.trim_end_matches('/'));
     let about: Value =
@@ -283,7 +279,7 @@ async fn body_of(mut answer: reqwest::Response) -> Result<Vec<u8>, String> {
     while let Some(piece) = answer.chunk().await.map_err(|error| error.to_string())? {
         body.extend_from_slice(&piece);
         if body.len() > limits::ISSUER_ANSWER_BYTES_MAX {
-            return Err(format!("the answer has more than {} bytes", limits::ISSUER_ANSWER_BYTES_MAX));
+            return Err(format!("the response is larger than {} bytes", limits::ISSUER_ANSWER_BYTES_MAX));
         }
     }
     Ok(body)
@@ -303,12 +299,12 @@ mod tests {
 
     const NOW: i64 = 1_800_000_000;
 
-    /// A key, and the set that says so.
+    /// Generates a signing key and its public JWK.
     fn key(id: &str) -> (EncodingKey, Jwk) {
         let document = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new()).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, document.as_ref()).unwrap();
         let key = EncodingKey::from_ec_der(document.as_ref());
-        // An uncompressed point: a byte that says so, and both numbers.
+        // An uncompressed point is a tag byte followed by the two coordinates.
         let number = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
         let shown = json!({"kty": "EC", "crv": "P-256", "kid": id, "x": number(x), "y": number(y)});
@@ -325,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_judged_by_the_keys_of_its_issuer() {
+    fn a_token_is_verified_with_the_keys_of_its_issuer() {
         let settings = r#"
             issuer = "https://login.example"
             audience = "millpond"
@@ -335,7 +331,7 @@ mod tests {
         let ((ours, shown), (other, _)) = (key("one"), key("one"));
         let claims = json!({"iss": "https://login.example", "aud": "millpond", "exp": NOW + 60, "sub": "ann"});
         let token = signed(&ours, "one", &claims);
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })), "they were not read yet");
+        assert!(matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })), "the keys are not loaded yet");
         issuers.learn(0, JwkSet { keys: vec![shown] });
         for _ in 0..2 {
             let ann = identify(&issuers, &token).unwrap();
@@ -354,7 +350,7 @@ mod tests {
         let unsigned = token.rsplit_once('.').unwrap().0.to_owned() + ".";
         assert!(matches!(identify(&issuers, &unsigned), Err(AccessError::Claims { .. })));
         issuers.learn(0, JwkSet { keys: Vec::new() });
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::NoKey { .. })), "its key was taken back");
+        assert!(matches!(identify(&issuers, &token), Err(AccessError::NoKey { .. })), "the key was revoked");
     }
 
     #[test]

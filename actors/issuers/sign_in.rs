@@ -1,6 +1,6 @@
-//! The node's part of a sign-in by OpenID Connect: the authorization code flow with PKCE, and refresh tokens.
+//! The node's side of OpenID Connect sign-in: the authorization code flow with PKCE, and refresh tokens.
 //!
-//! The page holds the state and the verifier. The ID token that comes back is judged with each request, like any signed token.
+//! The web UI holds the state and the verifier. The resulting ID token is validated on each request, like any signed token.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,24 +10,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Issuers, Known, body_of};
 
-/// Where an issuer signs people in, as its discovery document says.
+/// The sign-in endpoints from an issuer's discovery document.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Endpoints {
     authorization_endpoint: String,
     token_endpoint: String,
 }
 
-/// An issuer at which people sign in.
+/// An issuer that users can sign in with.
 #[derive(Debug, Serialize)]
 pub struct Provider {
     issuer: String,
     client_id: String,
     scope: String,
-    /// None until the issuer has answered.
+    /// `None` until the discovery document has been fetched.
     authorization_endpoint: Option<String>,
 }
 
-/// What an issuer gave to a browser.
+/// An authorization code or refresh token that an issuer gave to a browser.
 #[derive(Deserialize)]
 pub struct Grant {
     issuer: String,
@@ -42,7 +42,7 @@ enum Proof {
     RefreshToken { refresh_token: String },
 }
 
-/// What the page is given for it.
+/// The tokens returned to the web UI in exchange for a grant.
 #[derive(Deserialize, Serialize)]
 pub struct Tokens {
     id_token: String,
@@ -55,28 +55,24 @@ struct Refusal {
     error_description: Option<String>,
 }
 
-/// Why a sign-in gave no token.
+/// The reason that a sign-in failed.
 #[derive(Debug, thiserror::Error)]
 pub enum SignInError {
-    /// People do not sign in there.
+    /// The issuer is not configured for sign-in.
     #[error("the cluster file has no such issuer with `sign_in = true`")]
     Unknown,
-    /// Too many sign in at once.
-    #[error("too many sign in at once: try again")]
+    #[error("too many concurrent sign-ins: try again")]
     Busy,
-    /// The issuer does not answer.
-    #[error("the issuer cannot be asked: {0}")]
+    /// The issuer is unreachable or sent an invalid response.
+    #[error("the request to the issuer failed: {0}")]
     Away(String),
-    /// The client secret is missing.
-    #[error("the `client_secret_file` of this node cannot be read: {0}")]
+    #[error("cannot read this node's `client_secret_file`: {0}")]
     Secret(std::io::Error),
-    /// The issuer said no.
     #[error("the issuer refused the sign-in: {0}")]
     Refused(String),
 }
 
 impl SignInError {
-    /// What the caller can do.
     pub fn class(&self) -> Class {
         match self {
             Self::Busy | Self::Away(_) | Self::Secret(_) => Class::Retry,
@@ -101,13 +97,13 @@ impl Proof {
 }
 
 impl Issuers {
-    /// The entries at which people sign in. The page names only the issuer, so each issuer has at most one.
+    /// Returns the entries that allow sign-in, at most one per issuer, because the web UI identifies an entry only by its issuer.
     fn for_people(&self) -> impl Iterator<Item = &Known> {
         let mut seen = BTreeSet::new();
         self.known.iter().filter(move |known| known.issuer.sign_in && seen.insert(&known.issuer.issuer))
     }
 
-    /// Where people sign in. An issuer that has not answered yet is asked again.
+    /// Returns the sign-in providers. Triggers a reload if an issuer's discovery document is missing.
     pub fn providers(&self) -> Vec<Provider> {
         let provider = |Known { issuer, endpoints, .. }: &Known| {
             let endpoint = endpoints.borrow().as_ref().map(|(endpoints, _)| endpoints.authorization_endpoint.clone());
@@ -124,22 +120,19 @@ impl Issuers {
         self.for_people().map(provider).collect()
     }
 
-    /// Asks the issuer for the tokens of a grant.
-    ///
-    /// # Errors
-    /// Why there are none.
+    /// Exchanges a grant for tokens at the issuer.
     pub async fn redeem(&self, Grant { issuer, proof }: Grant) -> Result<Tokens, SignInError> {
         let known = self.for_people().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
         let _place = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
         let found = known.endpoints.borrow().clone();
-        let (endpoints, client) = found.ok_or_else(|| SignInError::Away("it has not answered yet".to_owned()))?;
+        let (endpoints, client) = found.ok_or_else(|| SignInError::Away("its discovery document has not been fetched yet".to_owned()))?;
         let mut request = client
             .post(&endpoints.token_endpoint)
             .header("content-type", "application/x-www-form-urlencoded")
             .body(proof.form(&known.issuer.audience));
         if let Some(file) = &known.issuer.client_secret_file {
             let secret = fs::read_to_string(file).map_err(SignInError::Secret)?;
-            // RFC 6749, 2.3.1: both are encoded as in a form first.
+            // RFC 6749, 2.3.1: both values are form-encoded first.
             let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
             request = request.basic_auth(encoded(&known.issuer.audience), Some(encoded(secret.trim())));
         }
@@ -148,7 +141,7 @@ impl Issuers {
         let body = body_of(answer).await.map_err(SignInError::Away)?;
         serde_json::from_slice(&body).map_err(|_| match serde_json::from_slice(&body) {
             Ok(Refusal { error, error_description }) => SignInError::Refused(error_description.unwrap_or(error)),
-            Err(_) => SignInError::Away(format!("it answered {status} without an ID token")),
+            Err(_) => SignInError::Away(format!("it responded with {status} and no ID token")),
         })
     }
 }

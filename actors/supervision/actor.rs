@@ -1,4 +1,4 @@
-//! What one actor implements, and the shell that runs it on ractor.
+//! The [`Actor`] trait, and the wrapper that runs it on ractor.
 
 use std::sync::Arc;
 
@@ -7,22 +7,21 @@ use ractor::{ActorCell, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent
 use super::Children;
 use super::seat::{Envelope, Own, Seat};
 
-/// Why an actor ends itself: kept as the reason of its exit.
+/// An error that stops an actor. It is recorded as the exit reason.
 pub type ActorError = ActorProcessingErr;
 
-/// An actor: it takes its messages one after the other and owns its state alone.
+/// An actor, which handles one message at a time and has exclusive access to its state.
 pub trait Actor: Sized + Send + Sync + 'static {
-    /// What it can be told.
     type Message: Send + 'static;
-    /// What a life starts from.
+    /// The arguments that each incarnation starts with.
     type Arguments: Send + 'static;
-    /// What a life keeps in memory.
+    /// The in-memory state of one incarnation.
     type State: Send + 'static;
 
-    /// Begins a life. Messages cast to its address meanwhile wait.
+    /// Starts an incarnation. Messages sent to its address during the start are queued.
     ///
     /// # Errors
-    /// Why it cannot start; the supervisor counts it as an exit. A panic counts likewise.
+    /// The supervisor counts an error or a panic as an exit.
     fn pre_start(
         &self,
         myself: &Own<Self::Message>,
@@ -32,7 +31,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
     /// Handles one message. It must not wait for another actor.
     ///
     /// # Errors
-    /// Why this life ends here; the supervisor counts it as an exit. A panic counts likewise.
+    /// An error or a panic stops the incarnation, and the supervisor counts it as an exit.
     fn handle(
         &self,
         myself: &Own<Self::Message>,
@@ -40,10 +39,10 @@ pub trait Actor: Sized + Send + Sync + 'static {
         state: &mut Self::State,
     ) -> impl Future<Output = Result<(), ActorError>> + Send;
 
-    /// Ends a life that was asked to stop; not called after a panic or an error. Children are stopped after it.
+    /// Called on a requested stop, before the children are stopped. Not called after a panic or an error.
     ///
     /// # Errors
-    /// What went wrong; it is logged as the reason of the exit.
+    /// An error is logged as the exit reason.
     fn post_stop(
         &self,
         _myself: &Own<Self::Message>,
@@ -52,7 +51,7 @@ pub trait Actor: Sized + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// The children of a supervisor. The shell hands them their events; an actor without children has none.
+    /// Returns a supervisor's children, so that the wrapper can forward supervision events. Other actors return `None`.
     fn children<'s>(&self, _state: &'s mut Self::State) -> Option<&'s mut Children> {
         None
     }
@@ -76,7 +75,7 @@ impl<A: Actor> Shell<A> {
     }
 }
 
-/// Vacates the seat when a life ends, however it ends.
+/// Unregisters the incarnation from its address when it ends, for any reason.
 struct Life<M: Send + 'static>(Own<M>);
 
 impl<M: Send + 'static> Drop for Life<M> {

@@ -1,6 +1,6 @@
-//! The restart budget: when a child is started again, how long after, and when its supervisor gives up.
+//! The restart budget, which decides whether a child is restarted, after what delay, and when its supervisor gives up.
 //!
-//! It knows neither actors nor clocks: it is told when a child exited.
+//! It has no access to actors or clocks. The caller passes in the time of each exit.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,44 +9,44 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// What happens when a budget is spent.
+/// The action to take when a restart budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GiveUp {
-    /// The supervisor fails with the child's reason, and its own supervisor decides.
+    /// The supervisor fails with the child's exit reason, which escalates to its own supervisor.
     StopParent,
-    /// The child is shown `down` and tried again after this long. Its siblings go on.
+    /// The child is marked `down` and retried after this delay. Its siblings keep running.
     DownThenRetry(Duration),
 }
 
-/// How often and how fast a child may be started again.
+/// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restart {
     /// Restarts allowed within `period`.
     pub intensity: u32,
     /// The sliding window in which exits are counted.
     pub period: Duration,
-    /// The wait before the first restart within a period, doubled for each further one up to the second value.
+    /// The initial and maximum restart delay. The delay doubles with each restart within `period`.
     pub backoff: (Duration, Duration),
-    /// What follows when `intensity` is spent.
+    /// The action to take when `intensity` is exceeded.
     pub after_budget: GiveUp,
 }
 
 impl Restart {
-    /// A part of the node that the others need: restarted a few times, then the node stops loudly.
+    /// For actors that the node depends on: a few restarts, then the node exits with an error.
     pub const VITAL: Self = Self {
         intensity: 5,
         period: Duration::from_secs(60),
         backoff: (Duration::from_millis(50), Duration::from_secs(2)),
         after_budget: GiveUp::StopParent,
     };
-    /// A part whose loss must not disturb its siblings: restarted, then shown down and tried again each minute.
+    /// For actors whose failure must not affect their siblings: a few restarts, then marked down and retried every minute.
     pub const ISOLATED: Self = Self {
         intensity: 5,
         period: Duration::from_secs(60),
         backoff: (Duration::from_millis(50), Duration::from_secs(2)),
         after_budget: GiveUp::DownThenRetry(Duration::from_secs(60)),
     };
-    /// A part that cannot come back within this process: its first exit stops the parent.
+    /// For actors that cannot be restarted within the process: the first exit stops the parent.
     pub const NEVER: Self = Self {
         intensity: 0,
         period: Duration::from_secs(60),
@@ -61,45 +61,44 @@ impl fmt::Display for Restart {
             f.write_str("never restarted")?;
         } else {
             let (first, longest) = self.backoff;
-            write!(f, "{} in {:?}, after {first:?} to {longest:?}", self.intensity, self.period)?;
+            write!(f, "{} restarts in {:?}, backoff {first:?} to {longest:?}", self.intensity, self.period)?;
         }
         match self.after_budget {
             GiveUp::StopParent => f.write_str(", then the parent stops"),
-            GiveUp::DownThenRetry(after) => write!(f, ", then down, again after {after:?}"),
+            GiveUp::DownThenRetry(after) => write!(f, ", then down, retry after {after:?}"),
         }
     }
 }
 
-/// What to do about one exit.
+/// The response to one exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Start the child again after this wait.
+    /// Restart the child after this delay.
     RestartAfter(Duration),
-    /// The budget is spent: follow [`Restart::after_budget`].
+    /// The budget is exhausted: apply [`Restart::after_budget`].
     GiveUp,
 }
 
-/// The exits of one child within its period. Never longer than the intensity plus one.
+/// The exit times of one child within the policy's period. Holds at most `intensity + 1` entries.
 #[derive(Clone, Debug)]
 pub struct Budget {
     restart: Restart,
     exits: VecDeque<Instant>,
 }
 
-/// A budget as a watcher is told it.
+/// A restart budget as sent to watchers of the tree.
 #[derive(Debug, Hash, Serialize)]
 pub(super) struct BudgetRow {
-    /// Restarts that are allowed within `seconds`.
+    /// The number of restarts allowed within `seconds`.
     allowed: u32,
     seconds: u64,
     /// Restarts within the last `seconds`.
     spent: usize,
-    /// Past the budget the actor is down for so long. None: its parent stops.
+    /// How long the actor stays down once the budget is exhausted. `None` means that its parent stops.
     down_seconds: Option<u64>,
 }
 
 impl Budget {
-    /// A budget of which nothing is spent.
     pub fn new(restart: Restart) -> Self {
         Self { restart, exits: VecDeque::new() }
     }
@@ -118,7 +117,7 @@ impl Budget {
         BudgetRow { allowed: intensity, seconds: period.as_secs(), spent, down_seconds }
     }
 
-    /// Counts an exit and decides.
+    /// Records an exit and decides whether to restart.
     pub fn on_exit(&mut self, now: Instant) -> Decision {
         while self.exits.front().is_some_and(|exit| now.duration_since(*exit) >= self.restart.period) {
             self.exits.pop_front();
@@ -145,7 +144,7 @@ mod tests {
     };
 
     #[test]
-    fn the_wait_doubles_up_to_its_longest_and_then_the_budget_is_spent() {
+    fn the_backoff_doubles_up_to_its_maximum_until_the_budget_is_exhausted() {
         let mut budget = Budget::new(RESTART);
         let now = Instant::now();
         for wait in [100, 200, 250] {
@@ -170,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn no_intensity_means_no_restart() {
+    fn zero_intensity_means_no_restart() {
         assert_eq!(Budget::new(Restart::NEVER).on_exit(Instant::now()), Decision::GiveUp);
     }
 
     #[test]
-    fn a_budget_reads_as_a_sentence() {
-        assert_eq!(Restart::ISOLATED.to_string(), "5 in 60s, after 50ms to 2s, then down, again after 60s");
+    fn a_restart_policy_is_displayed_as_text() {
+        assert_eq!(Restart::ISOLATED.to_string(), "5 restarts in 60s, backoff 50ms to 2s, then down, retry after 60s");
         assert_eq!(Restart::NEVER.to_string(), "never restarted, then the parent stops");
     }
 }

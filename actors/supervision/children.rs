@@ -1,8 +1,8 @@
-//! The children of a supervisor, restarted one for one.
+//! A supervisor's children, restarted one-for-one.
 //!
-//! A supervisor keeps a [`Children`] in its state; the shell hands it the events. The first start of a child may be
-//! awaited, since a supervisor that starts has nothing else to do; every later start runs beside the supervisor and
-//! reports back, so that a child slow to start holds up nobody.
+//! A supervisor keeps a [`Children`] in its state, and the actor wrapper forwards supervision events to it. A child's first start may be
+//! awaited, because a starting supervisor has nothing else to do. Every later start runs in a background task and reports back, so a slow
+//! start does not block the supervisor.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -21,15 +21,15 @@ use super::record::ActorRecord;
 use super::seat::{Address, Own};
 use crate::tree::ActorState;
 
-/// How long a supervisor that stops waits for each of its children.
+/// How long a stopping supervisor waits for each child.
 const STOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Ends kept for starts that are not known yet; a supervisor has few children that start at once.
+/// The maximum number of exits kept for children whose start has not been reported yet. Few children start concurrently.
 const EARLY_ENDS_MAX: usize = 64;
 
 type Starting = Pin<Box<dyn Future<Output = Result<ActorCell, SpawnErr>> + Send>>;
 
-/// How a child is started, each time.
+/// The recipe for starting and restarting a child.
 pub struct ChildSpec {
     record: Arc<ActorRecord>,
     restart: Restart,
@@ -43,7 +43,7 @@ impl fmt::Debug for ChildSpec {
 }
 
 impl ChildSpec {
-    /// A child at `address`; `make` gives each life its actor and what it starts from.
+    /// Describes a child at `address`. `make` creates the actor and its arguments for each incarnation.
     pub fn new<A: Actor>(
         address: &Address<A::Message>,
         restart: Restart,
@@ -57,8 +57,8 @@ impl ChildSpec {
         Self { record: Arc::clone(address.record()), restart, start: Arc::new(start) }
     }
 
-    /// A child that is a plain ractor actor, such as one that must be remotable. `start` spawns it linked to the
-    /// supervisor it is given. The tree shows its state and restarts; its messages are not counted.
+    /// Describes a child that is a plain ractor actor, for example one that must be remotable. `start` must spawn it linked to the given
+    /// supervisor. The tree shows its state and restarts but does not count its messages.
     pub fn plain<F>(
         record: Arc<ActorRecord>,
         restart: Restart,
@@ -82,7 +82,7 @@ impl ChildSpec {
     }
 }
 
-/// What became of a start that ran beside the supervisor.
+/// The result of a background start.
 pub(super) struct Notice {
     child: Arc<str>,
     attempt: u64,
@@ -92,7 +92,7 @@ pub(super) struct Notice {
 enum Phase {
     Starting(JoinHandle<()>),
     Running(ActorCell),
-    /// Asked to stop; then forgotten, or replaced.
+    /// Asked to stop. Once it exits, it is removed or replaced by the given spec.
     Leaving(ActorCell, Option<ChildSpec>),
 }
 
@@ -104,13 +104,13 @@ struct Child {
     phase: Phase,
 }
 
-/// The children of one supervisor, each started again by its own budget; no child's exit touches another.
+/// The children of one supervisor. Each has its own restart budget, and one child's exit does not affect the others.
 pub struct Children {
     supervisor: ActorCell,
     notify: Arc<dyn Fn(Notice) + Send + Sync>,
     children: BTreeMap<Arc<str>, Child>,
     attempts: u64,
-    /// Ends that came before the notice of their start, oldest first.
+    /// Exits that arrived before the result of their start, oldest first.
     early_ends: VecDeque<(ActorCell, String)>,
 }
 
@@ -131,7 +131,6 @@ impl Drop for Children {
 }
 
 impl Children {
-    /// No children yet.
     pub fn new<M: Send + 'static>(myself: &Own<M>) -> Self {
         Self {
             supervisor: myself.cell(),
@@ -142,12 +141,12 @@ impl Children {
         }
     }
 
-    /// Starts a child and waits until it runs; for a supervisor's own start.
+    /// Starts a child and waits until it is running. For use during the supervisor's own start.
     ///
     /// # Errors
-    /// Why it did not start. It is then no child.
+    /// If the child fails to start, it is not added.
     pub async fn start(&mut self, spec: ChildSpec) -> Result<(), ActorError> {
-        assert!(!self.children.contains_key(spec.record.name()), "{} is a child already", spec.record.name());
+        assert!(!self.children.contains_key(spec.record.name()), "{} is already a child", spec.record.name());
         spec.record.supervised(spec.restart);
         let name = Arc::clone(spec.record.name());
         match (spec.start)(self.supervisor.clone()).await {
@@ -163,8 +162,9 @@ impl Children {
         }
     }
 
-    /// Starts a child beside the supervisor. A start that fails is an exit within its budget. A child of that name
-    /// that was removed and has not ended yet is waited for; one that runs is left as it is.
+    /// Starts a child in the background. A failed start counts against its restart budget.
+    ///
+    /// If a removed child with the same name is still stopping, the start waits for it. If such a child is running, this does nothing.
     pub fn add(&mut self, spec: ChildSpec) {
         if let Some(child) = self.children.get_mut(spec.record.name()) {
             match &mut child.phase {
@@ -178,7 +178,7 @@ impl Children {
         self.insert(spec, Phase::Starting(start));
     }
 
-    /// Stops a child and forgets it once it has ended. Whether there was one.
+    /// Stops a child and removes it once it has exited. Returns whether the child existed.
     pub fn remove(&mut self, name: &str, reason: &str) -> bool {
         let Some(child) = self.children.get_mut(name) else { return false };
         match &mut child.phase {
@@ -196,13 +196,12 @@ impl Children {
         true
     }
 
-    /// The names of the children, in alphabetical order.
+    /// Returns the children's names in alphabetical order.
     pub fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.children.keys()
     }
 
-    /// Stops the children, the one started last first, and waits for each a few seconds at most; what remains is
-    /// killed with the supervisor.
+    /// Stops the children in reverse start order, waiting a few seconds at most for each. Any that remain are killed with the supervisor.
     pub async fn stop_all(&mut self) {
         let mut children: Vec<Child> = std::mem::take(&mut self.children).into_values().collect();
         children.sort_by_key(|child| std::cmp::Reverse(child.order));
@@ -210,9 +209,9 @@ impl Children {
             match child.phase {
                 Phase::Starting(start) => start.abort(),
                 Phase::Running(cell) | Phase::Leaving(cell, _) => {
-                    let stopped = cell.stop_and_wait(Some("the supervisor stops".to_owned()), Some(STOP_WAIT)).await;
+                    let stopped = cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
                     if let Err(error) = stopped {
-                        tracing::warn!(actor = %child.spec.record.name(), %error, "did not stop in time");
+                        tracing::warn!(actor = %child.spec.record.name(), %error, "actor did not stop in time");
                     }
                 }
             }
@@ -227,7 +226,7 @@ impl Children {
         self.children.insert(name, child);
     }
 
-    /// The start runs in a task of its own, which the notice's attempt number tells from an earlier one.
+    /// Starts a child in a background task. The attempt number distinguishes its result from those of earlier starts.
     fn begin(&mut self, spec: &ChildSpec, wait: Duration) -> JoinHandle<()> {
         let (start, child) = (Arc::clone(&spec.start), Arc::clone(spec.record.name()));
         let (supervisor, notify, attempt) = (self.supervisor.clone(), Arc::clone(&self.notify), self.attempts);
@@ -241,9 +240,9 @@ impl Children {
     pub(super) fn on_notice(&mut self, notice: Notice) -> Result<(), ActorError> {
         let awaited = self.children.get_mut(&notice.child).filter(|child| child.attempt == notice.attempt);
         let Some(child) = awaited.filter(|child| matches!(child.phase, Phase::Starting(_))) else {
-            // The child was removed while it started: this life belongs to nobody.
+            // The child was removed while it was starting, so stop the orphaned incarnation.
             if let Ok(cell) = notice.outcome {
-                cell.stop(Some("no longer wanted".to_owned()));
+                cell.stop(Some("removed while starting".to_owned()));
             }
             return Ok(());
         };
@@ -310,12 +309,12 @@ impl Children {
         record.charged(&child.budget);
         let wait = match decision {
             Decision::RestartAfter(Duration::ZERO) => {
-                tracing::info!(actor = %name, %reason, "a new life begins");
+                tracing::info!(actor = %name, %reason, "restarting actor at its own request");
                 record.failed(&reason, ActorState::BackingOff);
                 Duration::ZERO
             }
             Decision::RestartAfter(wait) => {
-                tracing::warn!(name: "actor_restarted", actor = %name, error = %reason, wait = ?wait, "actor failed, it is started again");
+                tracing::warn!(name: "actor_restarted", actor = %name, error = %reason, wait = ?wait, "actor failed; restarting it");
                 record.failed(&reason, ActorState::BackingOff);
                 wait
             }
@@ -323,8 +322,8 @@ impl Children {
                 record.failed(&reason, ActorState::Down);
                 match child.spec.restart.after_budget {
                     GiveUp::StopParent => {
-                        tracing::error!(actor = %name, error = %reason, "actor failed for good, its parent stops");
-                        return Err(format!("{name} failed for good: {reason}").into());
+                        tracing::error!(actor = %name, error = %reason, "actor exhausted its restart budget; stopping its parent");
+                        return Err(format!("{name} failed permanently: {reason}").into());
                     }
                     GiveUp::DownThenRetry(wait) => {
                         tracing::error!(name: "actor_down", actor = %name, error = %reason, wait = ?wait, "actor is down");
@@ -348,15 +347,13 @@ fn start_reason(refused: &SpawnErr) -> String {
     }
 }
 
-/// What a plain supervisor can be told.
 pub enum SupervisorMessage {
-    /// Start a child; see [`Children::add`].
+    /// Starts a child. See [`Children::add`].
     Add(ChildSpec),
-    /// Stop a child and forget it; see [`Children::remove`].
+    /// Stops and removes a child. See [`Children::remove`].
     Remove {
-        /// Its name in the tree.
         name: Arc<str>,
-        /// Why, for the tree and the log.
+        /// Shown in the tree and the server log.
         reason: String,
     },
 }

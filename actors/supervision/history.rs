@@ -1,6 +1,6 @@
-//! What happened on one node lately: failures, restarts, and peers that went and came.
+//! A node's recent events: actor failures and restarts, and peer connections and disconnections.
 //!
-//! An actor is back within 50 ms, so its state alone rarely shows that it failed. The history lives in memory and ends with the process.
+//! An actor restarts within 50 ms, so its current state rarely shows that it failed. The history is kept only in memory.
 
 use std::collections::VecDeque;
 
@@ -8,38 +8,34 @@ use millpond::limits;
 use serde::Serialize;
 use tokio::sync::watch;
 
-/// What happened to an actor, or to the peer of a link.
+/// The kind of event that happened to an actor or to a link's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
-    /// The actor failed and is started again.
+    /// The actor failed and will be restarted.
     Failed,
-    /// The actor failed and its budget is spent.
+    /// The actor failed and exhausted its restart budget.
     Down,
-    /// The actor ended a life for the next to begin. Nothing failed.
+    /// The actor requested its own restart. This is not a failure.
     Renewed,
-    /// The actor runs again after a failure.
+    /// The actor is running again after a failure.
     Back,
-    /// The peer is no longer connected.
     PeerLost,
-    /// The peer is connected.
     PeerConnected,
-    /// The process of the peer is another than before.
+    /// The peer's process restarted.
     PeerRestarted,
 }
 
-/// One event.
+/// An entry in the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Counts the events of this process, from 1.
+    /// The sequence number within this process, starting at 1.
     pub number: u64,
-    /// When, in milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// To whom.
     pub actor: String,
-    /// What.
     pub kind: EventKind,
-    /// The reason, or what else there is to say.
+    /// The reason or other details.
     pub text: String,
 }
 
@@ -63,17 +59,17 @@ impl History {
         });
     }
 
-    /// The number of the latest event; 0 where there was none.
+    /// Returns the number of the latest event, or 0 if there is none.
     pub fn newest(&self) -> u64 {
         newest(&self.0.borrow())
     }
 
-    /// The events after that of this number, the oldest first.
+    /// Returns the events after event `number`, oldest first.
     pub fn after(&self, number: u64) -> Vec<Event> {
         self.0.borrow().iter().filter(|event| event.number > number).cloned().collect()
     }
 
-    /// Waits until there is an event after that of this number.
+    /// Waits until there is an event after event `number`.
     pub async fn passes(&self, number: u64) {
         // The sender is `self`, so the channel stays open.
         drop(self.0.subscribe().wait_for(|events| newest(events) > number).await);
@@ -85,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_events_go_and_numbers_go_on() {
+    fn the_oldest_events_are_dropped_and_numbering_continues() {
         let (history, most) = (History::default(), limits::HISTORY_EVENTS_MAX as u64);
         for _ in 0..most + 2 {
             history.note(0, "placer", EventKind::Failed, &"ü".repeat(2 * limits::HISTORY_REASON_MAX));

@@ -1,16 +1,16 @@
-//! Supervision: who starts an actor, who starts it again, and who gives up.
+//! Actor supervision: starting actors, restarting them, and giving up.
 //!
-//! The house rules of every actor live here, on top of ractor, which runs the mailboxes and catches the panics:
-//! - [`Actor`] is what one actor file implements. A shell around it counts its messages, keeps its record in the tree
-//!   and can be told to panic on purpose.
-//! - [`Address`] is an actor's stable place: it outlives restarts, and a cast to an empty place returns the message.
-//!   [`Own`] is one life of the actor at that place: timers and completions of an earlier life never reach a later one.
-//! - [`Children`] restarts one for one, within [`Restart`], a budget that is data and printed by the tree.
+//! This module adds the conventions for all actors on top of ractor, which runs the mailboxes and catches panics:
+//! - [`Actor`] is the trait that each actor implements. A wrapper counts its messages, updates its record in the tree and can inject a
+//!   panic.
+//! - [`Address`] is an actor's stable address. It survives restarts, and a cast returns the message if the actor is not running. [`Own`]
+//!   refers to one incarnation, so timers and completions of an earlier incarnation never reach a later one.
+//! - [`Children`] restarts children one-for-one within a [`Restart`] policy, which is plain data and is shown in the tree.
 //!
-//! Why not ractor's own: its default supervisor stops itself when a child exits, mailboxes have no length, and a name
-//! in its registry is unique in the process, where a simulation runs several nodes.
+//! ractor's own supervision is not enough: its default supervisor stops when a child exits, its mailboxes do not report their length, and
+//! its registry needs names that are unique per process, while a simulation runs several nodes in one process.
 //!
-//! This room does not know what any actor does.
+//! This module knows nothing about specific actors.
 
 mod actor;
 mod budget;

@@ -1,5 +1,4 @@
-//! What the tree keeps of one actor across its lives: what it is doing, how often it was started again and why, how many
-//! messages it had.
+//! The tree's record of one actor across incarnations: its state, restart count, last exit reason and message counts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,28 +16,28 @@ use crate::moment;
 use crate::tree::{ActorReport, ActorState};
 
 pub(super) fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing is left half done where a guard is held, so a panic elsewhere does not spoil what it guards.
+    // Critical sections never leave partial updates, so a poisoned lock is safe to use.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Messages of one life.
+/// The message counts of one incarnation.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
-    /// Put into the mailbox.
+    /// Messages put into the mailbox.
     pub(crate) sent: AtomicU64,
-    /// Taken out of it.
+    /// Messages taken out of the mailbox.
     pub(crate) handled: AtomicU64,
 }
 
 impl Counters {
     fn depth(&self) -> u64 {
-        // Read in this order, a message that passes meanwhile makes the depth too high by one, never negative.
+        // With this read order, a concurrent message makes the depth too high by one, never negative.
         let handled = self.handled.load(Ordering::Relaxed);
         self.sent.load(Ordering::Relaxed).saturating_sub(handled)
     }
 }
 
-/// What the tree keeps of one actor, across its lives.
+/// The tree's record of one actor, across incarnations.
 pub struct ActorRecord {
     pub(super) name: Arc<str>,
     pub(super) parent: Option<Arc<str>>,
@@ -47,7 +46,8 @@ pub struct ActorRecord {
     life: Mutex<Life>,
 }
 
-/// An actor as a watcher is told it. It holds no age and no count of messages, so the row of an idle actor stays the same.
+/// An actor's status as sent to watchers of the tree. It omits elapsed times and the count of handled messages, so an idle actor's row does
+/// not change.
 #[derive(Debug, Hash, Serialize)]
 pub struct ActorRow<'r> {
     parent: Option<&'r str>,
@@ -66,12 +66,12 @@ struct Life {
     incarnation: Incarnation,
     last_exit: Option<(String, i64)>,
     budget: Option<Budget>,
-    /// When it failed, until it runs again.
+    /// The time of the last failure. Cleared once the actor is running again.
     fell: Option<i64>,
     counters: Arc<Counters>,
     handled_before: u64,
     details: BTreeMap<&'static str, String>,
-    /// The life that ends for the next to begin.
+    /// The incarnation that requested its own restart.
     renewed: Option<Incarnation>,
 }
 
@@ -98,33 +98,31 @@ impl ActorRecord {
         Self { name, parent, clock, history, life: Mutex::new(life) }
     }
 
-    /// The actor's name, unique in its node: `log-writer`, `shard-3/replica`.
+    /// Returns the actor's name, which is unique within the node: `log-writer`, `shard-3/replica`.
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
-    /// What it is doing.
     pub fn state(&self) -> ActorState {
         held(&self.life).state
     }
 
-    /// Messages it has handled, over all its lives.
+    /// Returns the number of messages handled by all incarnations.
     pub fn handled(&self) -> u64 {
         let life = held(&self.life);
         life.handled_before + life.counters.handled.load(Ordering::Relaxed)
     }
 
-    /// How often it was started again.
     pub fn restarts(&self) -> u64 {
         held(&self.life).incarnation.0.saturating_sub(1)
     }
 
-    /// Messages that wait for it.
+    /// Returns the number of messages in the mailbox.
     pub fn depth(&self) -> u64 {
         held(&self.life).counters.depth()
     }
 
-    /// Shows a fact about the actor, until its life ends.
+    /// Sets a detail that the tree shows for the current incarnation.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         let value = value.to_string();
         held(&self.life).details.insert(name, value);
@@ -134,12 +132,12 @@ impl ActorRecord {
         held(&self.life).budget = Some(Budget::new(restart));
     }
 
-    /// Shows what is left of its budget.
+    /// Updates the restart budget that the tree shows.
     pub(super) fn charged(&self, budget: &Budget) {
         held(&self.life).budget = Some(budget.clone());
     }
 
-    /// Adds an event of this actor to the history of the node.
+    /// Adds an event for this actor to the node's history.
     pub(super) fn note(&self, kind: EventKind, text: &str) {
         self.history.note(self.clock.now(), &self.name, kind, text);
     }
@@ -159,7 +157,7 @@ impl ActorRecord {
         held(&self.life).renewed = Some(incarnation);
     }
 
-    /// Whether the latest life ended, or is about to, for the next to begin.
+    /// Returns whether the latest incarnation requested its own restart.
     pub(crate) fn is_renewed(&self) -> bool {
         let life = held(&self.life);
         life.renewed == Some(life.incarnation)
@@ -176,7 +174,7 @@ impl ActorRecord {
         }
     }
 
-    /// The end of a life as seen from inside; what the supervisor makes of it stands, whichever comes first.
+    /// Records an exit as seen by the actor itself. The state set by the supervisor wins, whichever is recorded first.
     pub(crate) fn ended(&self, incarnation: Incarnation) {
         let now = self.clock.now();
         let mut life = held(&self.life);
@@ -185,7 +183,7 @@ impl ActorRecord {
         }
     }
 
-    /// The end of a life as its supervisor sees it.
+    /// Records an exit as seen by the supervisor.
     pub(crate) fn failed(&self, reason: &str, state: ActorState) {
         let now = self.clock.now();
         let mut life = held(&self.life);
@@ -203,7 +201,7 @@ impl ActorRecord {
         }
     }
 
-    /// Shows its row, unless it has never lived.
+    /// Calls `show` with the actor's row, unless the actor has never started.
     pub(super) fn row(&self, now: Instant, show: impl FnOnce(&ActorRow<'_>)) {
         let life = held(&self.life);
         let Some(restarts) = life.incarnation.0.checked_sub(1) else { return };
@@ -251,13 +249,13 @@ impl Life {
     }
 }
 
-/// What an actor is, from its name: the last part, without its number.
+/// Derives an actor's kind from its name: the last path component without its number.
 fn kind(name: &str) -> &str {
     let leaf = name.rsplit('/').next().unwrap_or(name);
     leaf.trim_end_matches(|c: char| c.is_ascii_digit()).trim_end_matches('-')
 }
 
-#[expect(clippy::cast_precision_loss, reason = "seconds for people, a nanosecond more or less does not matter")]
+#[expect(clippy::cast_precision_loss, reason = "the seconds are only displayed, so nanosecond precision is not needed")]
 pub(super) fn seconds_between(from: i64, to: i64) -> f64 {
     (to.saturating_sub(from).max(0) / 1_000_000) as f64 / 1_000.0
 }

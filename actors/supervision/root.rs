@@ -1,4 +1,4 @@
-//! The top of the tree: a root actor whose end the process can wait for.
+//! The root of the supervision tree, whose exit the process can wait for.
 
 use std::sync::Arc;
 
@@ -10,16 +10,14 @@ use super::record::ActorRecord;
 use super::seat::Address;
 use crate::tree::ActorState;
 
-/// How a root ended.
+/// The way that a root actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was asked to stop.
     Stopped,
-    /// It failed, with this reason.
     Failed(String),
 }
 
-/// A running root.
+/// A handle to a running root actor.
 #[derive(Debug)]
 pub struct Root {
     cell: ActorCell,
@@ -27,26 +25,23 @@ pub struct Root {
 }
 
 impl Root {
-    /// Asks the root to stop; its children are stopped first, the last one started before the others.
+    /// Asks the root to stop. Its children are stopped first, in reverse start order.
     pub fn stop(&self, reason: &str) {
         self.cell.stop(Some(reason.to_owned()));
     }
 
-    /// Ends the root and every actor below it where they stand; nothing is handed over and nobody is asked.
+    /// Kills the root and all its descendants immediately, without a graceful shutdown.
     pub fn kill(&self) {
         self.cell.kill();
     }
 
-    /// Waits until the root has ended.
+    /// Waits for the root to exit.
     pub async fn outcome(&mut self) -> Outcome {
-        (&mut self.outcome).await.unwrap_or_else(|_| Outcome::Failed("the watch over the root was lost".to_owned()))
+        (&mut self.outcome).await.unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
     }
 }
 
-/// Starts an actor that has no supervisor and waits until it runs, its children included.
-///
-/// # Errors
-/// Why it did not start.
+/// Starts an actor without a supervisor and waits until it and its children are running.
 pub async fn spawn_root<A: Actor>(
     address: &Address<A::Message>,
     actor: A,
@@ -71,7 +66,7 @@ pub async fn spawn_root<A: Actor>(
     }
 }
 
-/// Receives the root's end. It supervises nothing else, sends nothing and is never restarted.
+/// Monitors the root for its exit. It supervises nothing else, sends no messages and is never restarted.
 struct Watch {
     record: Arc<ActorRecord>,
 }
@@ -110,7 +105,7 @@ impl ractor::Actor for Watch {
             self.record.failed(reason, ActorState::Down);
         }
         if let Some(end) = end.take() {
-            // Nobody waits any more: the process is ending anyway.
+            // If the receiver is gone, the process is already exiting.
             let _ = end.send(outcome);
         }
         myself.stop(None);

@@ -1,7 +1,7 @@
-//! The place of an actor: where messages for it go, whichever life of it is there.
+//! Actor addresses. A slot routes messages to the actor's current incarnation.
 //!
-//! The lock around the occupant is held for one send to an unbounded mailbox, and for writing only when a life begins
-//! or ends; it is bookkeeping of the runtime, no state is shared between actors through it.
+//! The slot's lock is held for reading during one send to an unbounded mailbox, and for writing only when an incarnation starts or ends. It
+//! is runtime bookkeeping: actors do not share state through it.
 
 use std::any::Any;
 use std::fmt;
@@ -17,23 +17,20 @@ use super::children::Notice;
 use super::history::EventKind;
 use super::record::{ActorRecord, Counters};
 
-/// What travels through a mailbox: the actor's own messages, and those of the shell around it.
+/// A mailbox item: a message for the actor or for its wrapper.
 pub(super) enum Envelope<M> {
-    /// For the actor.
     Message(M),
-    /// For the children it supervises.
+    /// The result of starting one of the actor's children.
     Child(Notice),
-    /// Panic, on purpose.
+    /// Makes the actor panic, for fault injection.
     Crash,
 }
 
 impl<M: Send + 'static> ractor::Message for Envelope<M> {}
 
-/// A message that found no actor at its place; the sender has it back.
+/// The error for a message sent to an actor that is not running. It returns the message to the sender.
 pub struct Undelivered<M> {
-    /// The actor that is not running.
     pub actor: Arc<str>,
-    /// The message.
     pub message: M,
 }
 
@@ -51,7 +48,7 @@ impl<M> fmt::Display for Undelivered<M> {
 
 impl<M> std::error::Error for Undelivered<M> {}
 
-/// One life's mailbox.
+/// The mailbox of one incarnation.
 pub(super) struct Mailbox<M> {
     actor: ActorRef<Envelope<M>>,
     counters: Arc<Counters>,
@@ -81,13 +78,13 @@ impl<M: Send + 'static> Mailbox<M> {
             Ok(()) => Ok(()),
             Err(Some(Envelope::Message(message))) => Err(Undelivered { actor: Arc::clone(actor), message }),
             Err(Some(Envelope::Child(_) | Envelope::Crash) | None) => {
-                unreachable!("a local mailbox of the same message type hands back what it refuses")
+                unreachable!("a local mailbox of the same message type returns a rejected message")
             }
         }
     }
 }
 
-/// The place itself, shared by its addresses and whoever lives there.
+/// Holds the mailbox of the current incarnation. Shared by the actor and all its addresses.
 pub(crate) struct Seat<M> {
     record: Arc<ActorRecord>,
     occupant: RwLock<Option<Mailbox<M>>>,
@@ -106,7 +103,7 @@ impl<M: Send + 'static> Seat<M> {
         self.occupant.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Casts the panic; whether anybody was there to receive it.
+    /// Tells the actor to panic. Returns whether it was running.
     fn crash(&self) -> bool {
         self.mailbox().is_some_and(|mailbox| mailbox.send(Envelope::Crash).is_ok())
     }
@@ -128,7 +125,7 @@ impl<M: Send + 'static> Seat<M> {
     }
 }
 
-/// Where messages for an actor go. Made before the actor, by [`super::TreeHandle::seat`]; outlives its restarts.
+/// An actor's stable address. [`super::TreeHandle::seat`] creates it before the actor starts, and it stays valid across restarts.
 pub struct Address<M> {
     seat: Arc<Seat<M>>,
 }
@@ -150,7 +147,7 @@ impl<M: Send + 'static> Address<M> {
         Self { seat }
     }
 
-    /// The place with its type forgotten, and what makes the actor there panic.
+    /// Returns the type-erased slot and a function that makes the actor panic.
     pub(crate) fn erased(&self) -> (Arc<dyn Any + Send + Sync>, impl Fn() -> bool + Send + Sync + 'static) {
         let seat = Arc::clone(&self.seat);
         (Arc::clone(&self.seat) as Arc<dyn Any + Send + Sync>, move || seat.crash())
@@ -160,21 +157,18 @@ impl<M: Send + 'static> Address<M> {
         &self.seat
     }
 
-    /// The actor's name in the tree.
     pub fn name(&self) -> &Arc<str> {
         self.seat.record.name()
     }
 
-    /// The actor's record in the tree.
     pub fn record(&self) -> &Arc<ActorRecord> {
         &self.seat.record
     }
 
-    /// Puts a message into the actor's mailbox.
+    /// Puts a message into the actor's mailbox. An accepted message is still lost if the incarnation ends before handling it.
     ///
     /// # Errors
-    /// The message itself, where no life of the actor is there to take it. A message taken may still be lost: with a
-    /// life that ends before it is handled.
+    /// Returns the message if the actor is not running.
     pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
         let occupant = self.seat.occupant.read().unwrap_or_else(PoisonError::into_inner);
         match &*occupant {
@@ -183,13 +177,13 @@ impl<M: Send + 'static> Address<M> {
         }
     }
 
-    /// Messages that wait in the mailbox.
+    /// Returns the number of messages in the mailbox.
     pub fn depth(&self) -> u64 {
         self.seat.record.depth()
     }
 }
 
-/// One life of an actor, as it knows itself. What is sent through it reaches this life or nobody.
+/// An actor's reference to its own incarnation. Messages sent through it never reach a later incarnation.
 pub struct Own<M> {
     seat: Arc<Seat<M>>,
     mailbox: Mailbox<M>,
@@ -203,55 +197,54 @@ impl<M> Clone for Own<M> {
 
 impl<M: Send + 'static> fmt::Debug for Own<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Own({}, life {})", self.name(), self.incarnation())
+        write!(f, "Own({}, incarnation {})", self.name(), self.incarnation())
     }
 }
 
 impl<M: Send + 'static> Own<M> {
-    /// The actor's name in the tree.
     pub fn name(&self) -> &Arc<str> {
         self.seat.record.name()
     }
 
-    /// Which life this is; the first is 1.
+    /// Returns the incarnation number, starting at 1.
     pub fn incarnation(&self) -> Incarnation {
         self.mailbox.incarnation
     }
 
-    /// The stable place, for others to keep.
+    /// Returns the actor's stable address.
     pub fn address(&self) -> Address<M> {
         Address::new(Arc::clone(&self.seat))
     }
 
-    /// Whether this life is the one at its place; work of an ended life must leave no trace.
+    /// Returns whether this is still the current incarnation. Work of an ended incarnation must have no effects.
     pub fn is_current(&self) -> bool {
         self.seat.mailbox().is_some_and(|mailbox| mailbox.incarnation == self.mailbox.incarnation)
     }
 
-    /// The ractor cell, to link what is not a child by [`super::ChildSpec`].
+    /// Returns the ractor cell, for linking actors that have no [`super::ChildSpec`].
     pub fn cell(&self) -> ActorCell {
         self.mailbox.actor.get_cell()
     }
 
-    /// Puts a message into the own mailbox.
+    /// Sends a message to this incarnation.
     ///
     /// # Errors
-    /// The message, where this life has ended.
+    /// Returns the message if this incarnation has ended.
     pub fn cast(&self, message: M) -> Result<(), Undelivered<M>> {
         self.mailbox.cast(self.name(), message)
     }
 
-    /// Casts a message to this life after a while. Aborting the handle takes it back; dropping the handle does not.
+    /// Sends a message to this incarnation after a delay. Aborting the handle cancels the timer; dropping it does not.
     pub fn cast_after(&self, wait: Duration, message: M) -> JoinHandle<()> {
         let own = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(wait).await;
-            // A life that ended needs no timer.
+            // The send fails only if this incarnation has ended.
             let _ = own.cast(message);
         })
     }
 
-    /// Casts a message to this life each `period`, first after one; missed ticks are skipped. Ends with this life.
+    /// Sends a message every `period`, starting after the first period, until this incarnation ends. Missed ticks are skipped.
     pub fn cast_every(&self, period: Duration, message: impl Fn() -> M + Send + 'static) -> JoinHandle<()> {
         let own = self.clone();
         tokio::spawn(async move {
@@ -266,30 +259,30 @@ impl<M: Send + 'static> Own<M> {
         })
     }
 
-    /// Ends this life after the message at hand, in peace: the supervisor counts it as an exit unless it asked for it.
+    /// Stops gracefully after the current message. The supervisor counts this as an exit unless it requested the stop.
     pub fn stop(&self, reason: &str) {
         self.mailbox.actor.stop(Some(reason.to_owned()));
     }
 
-    /// Ends this life after the message at hand, for the next to begin at once: nothing failed, and no budget is charged.
+    /// Stops after the current message and restarts immediately. This is not a failure and does not count against the restart budget.
     pub fn renew(&self, reason: &str) {
         self.seat.record.renew(self.incarnation());
         self.stop(reason);
     }
 
-    /// Shows a fact about the actor in the tree: its role, its term, how far it applied.
+    /// Sets a detail that the tree shows for this actor, such as its role, term or applied index.
     pub fn detail(&self, name: &'static str, value: impl fmt::Display) {
         self.seat.record.detail(name, value);
     }
 
-    /// Adds an event to the history of the node.
+    /// Adds an event to the node's history.
     pub fn note(&self, kind: EventKind, text: &str) {
         self.seat.record.note(kind, text);
     }
 
     pub(super) fn notifier(&self) -> impl Fn(Notice) + Send + Sync + 'static {
         let own = self.clone();
-        // Refused only when the supervisor itself has ended, and its children with it.
+        // The send fails only if the supervisor has stopped, which also stops its children.
         move |notice| drop(own.mailbox.send(Envelope::Child(notice)))
     }
 

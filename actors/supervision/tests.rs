@@ -1,3 +1,5 @@
+//! Tests of supervision: restarts, budgets, timers and shutdown order.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,10 +33,10 @@ enum WorkerMessage {
     Ask(oneshot::Sender<u64>),
 }
 
-/// Tells each life's number, and panics or fails when told to.
+/// Reports each incarnation's number, and panics or fails on request.
 struct Worker {
     lives: mpsc::UnboundedSender<(u64, Instant)>,
-    /// Starts that are refused, counted down.
+    /// The number of upcoming starts that will fail.
     refused: Arc<AtomicU64>,
     tick: Option<Duration>,
 }
@@ -115,7 +117,7 @@ async fn ask(address: &Address<WorkerMessage>) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_that_panics_twice_is_started_again_with_backoff_and_its_sibling_never_notices() {
+async fn a_panicking_child_is_restarted_with_backoff_without_affecting_its_sibling() {
     let mut world = world(BUDGET, None).await;
     let mut before = Instant::now();
     for (life, wait) in [(2, 100), (3, 200)] {
@@ -131,13 +133,13 @@ async fn a_child_that_panics_twice_is_started_again_with_backoff_and_its_sibling
     let report = world.tree.report();
     let first = &report.actors[0].children[0];
     assert_eq!(first.last_reason.as_deref(), Some("boom"));
-    assert_eq!(first.handled, 4, "over all lives");
+    assert_eq!(first.handled, 4, "counted across all incarnations");
     assert_eq!(world.second.record().restarts(), 0);
     ask(&world.second).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spent_budget_shows_the_child_down_and_it_is_tried_again() {
+async fn a_child_that_exhausts_its_budget_is_marked_down_and_retried() {
     let mut world = world(BUDGET, None).await;
     for _ in 0..2 {
         world.first.cast(WorkerMessage::Fail).unwrap();
@@ -154,20 +156,20 @@ async fn a_spent_budget_shows_the_child_down_and_it_is_tried_again() {
 
     world.refused.store(1, Ordering::Relaxed);
     let (life, at) = world.lives.recv().await.unwrap();
-    assert_eq!(life, 5, "the fourth was refused at its start");
-    assert_eq!((at - spent).as_millis(), 60_100, "a fresh budget, since the period is over");
+    assert_eq!(life, 5, "the fourth incarnation failed to start");
+    assert_eq!((at - spent).as_millis(), 60_100, "the budget is reset because the period has elapsed");
     ask(&world.first).await;
     assert_eq!(world.first.record().state(), ActorState::Running);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_spent_budget_of_a_vital_child_ends_its_supervisor_with_the_reason() {
+async fn a_vital_child_that_exhausts_its_budget_stops_its_supervisor() {
     let mut world = world(Restart { intensity: 1, ..Restart::VITAL }, None).await;
     world.first.cast(WorkerMessage::Panic).unwrap();
     world.lives.recv().await.unwrap();
     ask(&world.first).await;
     world.first.cast(WorkerMessage::Panic).unwrap();
-    assert_eq!(world.root.outcome().await, Outcome::Failed("first failed for good: boom".to_owned()));
+    assert_eq!(world.root.outcome().await, Outcome::Failed("first failed permanently: boom".to_owned()));
     while world.second.record().state() != ActorState::Stopped {
         tokio::task::yield_now().await;
     }
@@ -176,7 +178,7 @@ async fn a_spent_budget_of_a_vital_child_ends_its_supervisor_with_the_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_actor_is_made_to_panic_on_purpose_and_comes_back() {
+async fn an_idle_actor_restarts_after_an_injected_panic() {
     let mut world = world(BUDGET, None).await;
     world.tree.crash("first").unwrap();
     assert_eq!(world.lives.recv().await.unwrap().0, 2);
@@ -186,21 +188,21 @@ async fn an_idle_actor_is_made_to_panic_on_purpose_and_comes_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_timer_ends_with_the_life_that_set_it() {
+async fn a_timer_ends_with_the_incarnation_that_set_it() {
     let mut world = world(BUDGET, Some(Duration::from_secs(1))).await;
     world.first.cast(WorkerMessage::Panic).unwrap();
     world.lives.recv().await.unwrap();
     tokio::time::sleep(Duration::from_millis(5_500)).await;
-    assert_eq!(ask(&world.first).await, 5, "the timer of the first life must not tick in the second");
+    assert_eq!(ask(&world.first).await, 5, "the first incarnation's timer must not fire in the second");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_mailbox_is_counted() {
+async fn the_mailbox_depth_is_reported() {
     let world = world(BUDGET, None).await;
     for _ in 0..3 {
         world.second.cast(WorkerMessage::Tick).unwrap();
     }
-    assert_eq!(world.second.depth(), 3, "nobody ran in between on this one thread");
+    assert_eq!(world.second.depth(), 3, "the actor has not run yet on this single thread");
     assert_eq!(ask(&world.second).await, 3);
     assert_eq!(world.second.depth(), 0);
 }
@@ -216,7 +218,7 @@ async fn a_child_is_removed_and_added_again_after_it_has_ended() {
     world.node.cast(SupervisorMessage::Remove { name: "first".into(), reason: "moved away".to_owned() }).unwrap();
     world.node.cast(SupervisorMessage::Add(again)).unwrap();
     assert_eq!(seen.recv().await.unwrap().0, 2);
-    assert!(world.lives.recv().await.is_none(), "the old way of starting it is forgotten");
+    assert!(world.lives.recv().await.is_none(), "the old child spec is dropped");
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,7 +233,7 @@ async fn a_stopped_root_stops_its_children_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_child_that_does_not_start_keeps_the_root_from_starting() {
+async fn the_root_fails_to_start_if_a_child_does() {
     let tree = tree();
     let node = tree.seat("node", None);
     let child = tree.seat("child", Some("node"));

@@ -1,8 +1,8 @@
-//! The live tree of one node: every actor's place and record, found by name.
+//! The registry of a node's actors: each actor's address and record, by name.
 //!
-//! The shell around each actor writes the records; whoever answers an operator reads them. The locks guard bookkeeping
-//! only. They are taken when a life begins or ends, when a detail changes and when the tree is reported, never to hand a
-//! message over. No actor decides by what it reads here.
+//! The actor wrappers write the records and the operator API reads them. The locks guard only bookkeeping. They are taken when an
+//! incarnation starts or ends, when a detail changes and when the tree is reported, never to deliver a message. No actor bases a decision
+//! on this data.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -20,26 +20,25 @@ use crate::clock::Clock;
 use crate::moment;
 use crate::tree::{ActorReport, ActorState, TreeReport};
 
-/// The name of the root, `node`, under which all other actors are.
+/// The name of the root actor.
 pub const ROOT: &str = "node";
 
-/// Names offered when an unknown actor is asked for.
+/// The maximum number of suggestions for an unknown actor name.
 const NEAR_NAMES_MAX: usize = 5;
 
 type CrashSwitch = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The node a tree belongs to.
+/// The node that a tree belongs to.
 #[derive(Clone, Debug)]
 pub struct TreeIdentity {
-    /// Its number.
     pub node: NodeId,
-    /// Its name, for people.
+    /// The node's human-readable name.
     pub name: String,
-    /// This life of its process.
+    /// Identifies this run of the process.
     pub boot: Boot,
 }
 
-/// The registry of a node's actors. Cheap to clone; every clone is the same tree.
+/// The registry of a node's actors. Cheap to clone; clones share the same tree.
 #[derive(Clone)]
 pub struct TreeHandle(Arc<Tree>);
 
@@ -58,7 +57,7 @@ struct Entries {
     registered: u64,
 }
 
-/// One actor: its record, and what an address or a crash needs.
+/// A registered actor: its record, its type-erased slot and its crash trigger.
 struct Entry {
     record: Arc<ActorRecord>,
     seat: Option<Arc<dyn Any + Send + Sync>>,
@@ -72,26 +71,21 @@ impl fmt::Debug for TreeHandle {
     }
 }
 
-/// Why an actor was not made to panic.
+/// The reason that a panic could not be injected into an actor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CrashRefused {
     /// The node was started without fault injection.
     #[error("fault injection is off: start the node with `--fault-injection` or set `fault_injection = true`")]
     NotAllowed,
-    /// No actor of that name.
-    #[error("no actor is called `{name}`{}", near_names(near))]
+    #[error("no actor is named `{name}`{}", near_names(near))]
     Unknown {
-        /// The name asked for.
         name: String,
-        /// Names that look like it.
+        /// Similar names.
         near: Vec<String>,
     },
-    /// It is there and takes no message.
-    #[error("{name} is {state}, only a running actor can be made to panic")]
+    #[error("{name} is {state}; only a running actor can be crashed")]
     NotRunning {
-        /// The actor.
         name: String,
-        /// What it is doing.
         state: ActorState,
     },
 }
@@ -101,7 +95,7 @@ fn near_names(near: &[String]) -> String {
 }
 
 impl TreeHandle {
-    /// An empty tree. `crash_allowed` is whether actors may be made to panic on purpose.
+    /// Creates an empty tree. `crash_allowed` enables panic injection.
     pub fn new(identity: TreeIdentity, clock: Arc<dyn Clock>, crash_allowed: bool) -> Self {
         let started = clock.now();
         Self(Arc::new(Tree {
@@ -114,17 +108,17 @@ impl TreeHandle {
         }))
     }
 
-    /// The place of an actor, made when first asked for: later calls with the same name give the same place, so that
-    /// a supervisor that starts again finds its children's. Names are unique in the node, `parent` names the
-    /// supervisor and is `None` for the root.
+    /// Returns an actor's address, registering it on first use. Later calls with the same name return the same address, so a restarted
+    /// supervisor finds the addresses of its children. Names are unique within the node. `parent` is the supervisor's name, or `None` for
+    /// the root.
     ///
     /// # Panics
-    /// If the place exists for another type of message.
+    /// Panics if the name is registered with a different message type.
     pub fn seat<M: Send + 'static>(&self, name: &str, parent: Option<&str>) -> Address<M> {
         let mut entries = held(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
             let seat = entry.seat.clone().and_then(|seat| seat.downcast().ok());
-            return Address::new(seat.unwrap_or_else(|| panic!("{name} has another type of message")));
+            return Address::new(seat.unwrap_or_else(|| panic!("{name} is registered with a different message type")));
         }
         let record = Arc::new(self.record(name, parent));
         let address = Address::new(Arc::new(Seat::<M>::new(Arc::clone(&record))));
@@ -133,7 +127,7 @@ impl TreeHandle {
         address
     }
 
-    /// The record of an actor that has no [`Address`]: a plain ractor actor.
+    /// Returns the record of a plain ractor actor, which has no [`Address`], registering it on first use.
     pub fn plain(&self, name: &str, parent: Option<&str>) -> Arc<ActorRecord> {
         let mut entries = held(&self.0.entries);
         if let Some(entry) = entries.by_name.get(name) {
@@ -148,7 +142,7 @@ impl TreeHandle {
         ActorRecord::new(name.into(), parent.map(Into::into), Arc::clone(&self.0.clock), self.0.history.clone())
     }
 
-    /// Forgets an actor and everything below it, once it has ended for good.
+    /// Unregisters a permanently stopped actor and its descendants.
     pub fn forget(&self, name: &str) {
         let mut entries = held(&self.0.entries);
         let mut gone = vec![Arc::<str>::from(name)];
@@ -159,10 +153,7 @@ impl TreeHandle {
         }
     }
 
-    /// Makes one actor panic on purpose.
-    ///
-    /// # Errors
-    /// Why nothing was done.
+    /// Makes an actor panic, for fault injection.
     pub fn crash(&self, name: &str) -> Result<(), CrashRefused> {
         if !self.0.crash_allowed {
             return Err(CrashRefused::NotAllowed);
@@ -173,18 +164,17 @@ impl TreeHandle {
             return Err(CrashRefused::Unknown { name: name.to_owned(), near });
         };
         if entry.crash.as_ref().is_some_and(|crash| crash()) {
-            tracing::warn!(actor = name, "told to panic on purpose");
+            tracing::warn!(actor = name, "injecting a panic");
             return Ok(());
         }
         Err(CrashRefused::NotRunning { name: name.to_owned(), state: entry.record.state() })
     }
 
-    /// The node this is the tree of.
     pub fn identity(&self) -> &TreeIdentity {
         &self.0.identity
     }
 
-    /// The records, in the order in which they were registered.
+    /// Returns the records in registration order.
     pub fn records(&self) -> Vec<Arc<ActorRecord>> {
         let entries = held(&self.0.entries);
         let mut ordered: Vec<&Entry> = entries.by_name.values().collect();
@@ -192,19 +182,18 @@ impl TreeHandle {
         ordered.into_iter().map(|entry| Arc::clone(&entry.record)).collect()
     }
 
-    /// What happened to the actors lately.
     pub fn history(&self) -> &History {
         &self.0.history
     }
 
-    /// Shows name and row of each actor that has lived. `show` must not use the tree.
+    /// Calls `show` with the name and row of each actor that has ever started. `show` must not access the tree.
     pub fn rows(&self, now: Instant, mut show: impl FnMut(&str, &ActorRow<'_>)) {
         for (name, entry) in &held(&self.0.entries).by_name {
             entry.record.row(now, |row| show(name, row));
         }
     }
 
-    /// The tree as it is now.
+    /// Returns a snapshot of the tree.
     pub fn report(&self) -> TreeReport {
         let now = self.0.clock.now();
         let mut below: BTreeMap<Option<String>, Vec<ActorReport>> = BTreeMap::new();
@@ -214,7 +203,7 @@ impl TreeHandle {
         }
         let mut actors = below.remove(&None).unwrap_or_default();
         actors.iter_mut().for_each(|actor| adopt(actor, &mut below));
-        // A record whose parent is not registered is shown at the top rather than hidden, once it has lived.
+        // An actor whose parent is not registered is shown at the top level, provided that it has been started.
         actors.extend(below.into_values().flatten().filter(|actor| actor.restart.is_some()));
         TreeReport {
             node: self.0.identity.node,
@@ -245,7 +234,7 @@ fn adopt(actor: &mut ActorReport, below: &mut BTreeMap<Option<String>, Vec<Actor
     actor.children.iter_mut().for_each(|child| adopt(child, below));
 }
 
-/// The names nearest to one that was mistyped: those that contain it, else those that share its longest beginning.
+/// Returns suggestions for a mistyped name: the names that contain it, or else those with the longest common prefix.
 fn near<'n>(name: &str, names: impl Iterator<Item = &'n str> + Clone) -> Vec<String> {
     let common = |other: &str| other.bytes().zip(name.bytes()).take_while(|(a, b)| a == b).count();
     let mut found: Vec<&str> = names.clone().filter(|other| !name.is_empty() && other.contains(name)).collect();
@@ -293,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_asked_for_again_is_the_same() {
+    fn registering_a_name_twice_returns_the_same_address() {
         let tree = tree(false);
         let first: Address<u8> = tree.seat("ingest", None);
         let again: Address<u8> = tree.seat("ingest", None);
@@ -301,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_takes_everything_below_along() {
+    fn unregistering_an_actor_removes_its_descendants() {
         let tree = tree(false);
         let _: Address<()> = tree.seat("shards", None);
         let _: Address<()> = tree.seat("shard-1", Some("shards"));
@@ -312,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_is_refused_where_it_is_not_allowed_unknown_or_not_running() {
+    fn a_crash_is_refused_if_disabled_or_if_the_actor_is_unknown_or_not_running() {
         assert_eq!(tree(false).crash("node"), Err(CrashRefused::NotAllowed));
         let tree = tree(true);
         let _: Address<()> = tree.seat("shard-1/replica", None);
@@ -320,8 +309,8 @@ mod tests {
         let unknown = tree.crash("shard-1/replca").unwrap_err();
         assert_eq!(
             unknown.to_string(),
-            "no actor is called `shard-1/replca`; did you mean shard-1/replica?",
-            "the longest common beginning wins"
+            "no actor is named `shard-1/replca`; did you mean shard-1/replica?",
+            "the longest common prefix wins"
         );
         assert!(matches!(tree.crash("replica"), Err(CrashRefused::Unknown { near, .. }) if near.len() == 2));
         assert!(matches!(tree.crash("shard-1/replica"), Err(CrashRefused::NotRunning { .. })));

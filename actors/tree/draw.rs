@@ -1,6 +1,6 @@
-//! Draws a node's tree for a terminal: box lines, aligned columns, a colour per state.
+//! Renders a node's actor tree for a terminal, with box-drawing lines, aligned columns and a colour per state.
 //!
-//! Where all is well below an actor, one line says so. What was started again, or does not run, stands out.
+//! A healthy subtree is collapsed into one line. Actors that were restarted or are not running are highlighted.
 
 use std::fmt::Write as _;
 
@@ -19,16 +19,16 @@ struct Row {
     lines: usize,
 }
 
-/// How much of a tree is drawn.
+/// The level of detail of a rendered tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
-    /// Actors below which all is well stand for those.
+    /// Healthy subtrees are collapsed.
     Folded,
     /// Every actor, with its restart policy.
     Full,
 }
 
-/// The tree as text, each line cut at `width` columns; escape sequences only with `colour`.
+/// Renders the tree, truncating each line at `width` columns. Emits escape sequences only if `colour` is set.
 pub fn draw(report: &TreeReport, detail: Detail, colour: bool, width: usize) -> String {
     let mut rows = Vec::new();
     for actor in &report.actors {
@@ -73,7 +73,7 @@ pub fn draw(report: &TreeReport, detail: Detail, colour: bool, width: usize) -> 
     out
 }
 
-/// Writes parts of a line, as far as they fit.
+/// Writes the parts of a line, truncated to `width`.
 fn line(out: &mut String, parts: &[(&str, &str)], plain: &str, width: usize) {
     let mut text = String::new();
     let mut left = width;
@@ -100,18 +100,18 @@ fn paint(state: ActorState) -> &'static str {
     }
 }
 
-/// The lines of an actor and of those below it. `before` stands before its own line, and before those that follow.
+/// Appends the rows of an actor and its descendants. `before` holds the prefix for the actor's own row and for the rows below it.
 fn collect(actor: &ActorReport, detail: Detail, before: [&str; 2], rows: &mut Vec<Row>) {
     let [first, rest] = before;
     let folds = |actor: &ActorReport| detail == Detail::Folded && is_well(actor);
-    // The root is always open.
+    // The root is never collapsed.
     let folded = actor.parent.is_some() && !actor.children.is_empty() && folds(actor);
     let notes = if folded { counted(&actor.children) } else { notes(actor, detail) };
     rows.push(row(actor, first, notes));
     if folded {
         return;
     }
-    // Those that are well among others which are not share a line.
+    // Healthy siblings of an unhealthy actor share one row.
     let (well, shown): (Vec<&ActorReport>, Vec<&ActorReport>) =
         actor.children.iter().partition(|child| actor.parent.is_some() && folds(child));
     let (well, shown) = if well.len() > 1 { (well, shown) } else { (Vec::new(), actor.children.iter().collect()) };
@@ -153,12 +153,12 @@ fn row(actor: &ActorReport, first: &str, notes: String) -> Row {
     }
 }
 
-/// Whether an actor and all below it run, and none was started again.
+/// Returns whether an actor and all its descendants are running and were never restarted.
 fn is_well(actor: &ActorReport) -> bool {
     actor.state == ActorState::Running && actor.restarts == 0 && actor.children.iter().all(is_well)
 }
 
-/// How many actors there are, in words: `16 shards, 80 actors, all running`.
+/// Summarizes healthy actors, for example `16 shards, 80 actors, all running`.
 fn counted(actors: &[ActorReport]) -> String {
     fn all(actor: &ActorReport) -> usize {
         1 + actor.children.iter().map(all).sum::<usize>()
@@ -186,7 +186,7 @@ fn notes(actor: &ActorReport, detail: Detail) -> String {
     notes.join(" ")
 }
 
-/// Names on the left, numbers on the right of their column, two spaces between.
+/// Pads the cells: text is left-aligned and numbers are right-aligned, with two spaces between columns.
 fn aligned(cells: &[String; 6], widths: &[usize; 6]) -> [String; 6] {
     std::array::from_fn(|at| {
         let (cell, width) = (&cells[at], widths[at]);
@@ -214,13 +214,13 @@ fn cut(text: &str, width: usize) -> String {
     kept
 }
 
-/// A panic's text is whatever the panic said: no control character of it reaches the terminal.
+/// Replaces control characters, so that arbitrary text such as a panic message cannot affect the terminal.
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// A length of time in its two largest units.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a saturating cast of a length of time")]
+/// Formats a duration with its two largest units.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a saturating cast of a duration")]
 fn span(seconds: f64) -> String {
     let whole = seconds as u64;
     match whole {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_is_drawn_with_lines_and_columns() {
+    fn the_tree_is_rendered_with_lines_and_columns() {
         let expected = "\
 node-1 · node 1 · boot 3 · up 2h01m
 ACTOR             STATE          FOR  RESTARTS  MAILBOX  HANDLED  NOTES
@@ -291,7 +291,7 @@ node              running      1m15s         0        0    12345
     }
 
     #[test]
-    fn what_is_well_is_one_line_and_what_is_not_stands_out() {
+    fn healthy_subtrees_are_collapsed_and_unhealthy_ones_are_expanded() {
         let shard = |at: u32, state| {
             let replica = ActorReport { kind: "replica".to_owned(), ..actor("replica", state, vec![]) };
             let parent = Some("shards".to_owned());
@@ -329,7 +329,7 @@ node              running      1m15s         0        0    12345
     }
 
     #[test]
-    fn a_narrow_terminal_cuts_the_notes_and_no_line_is_longer() {
+    fn lines_are_truncated_to_the_terminal_width() {
         for width in [80, 40, 20, 1, 0] {
             let drawn = draw(&report(), Detail::Full, false, width);
             assert!(drawn.lines().all(|line| line.chars().count() <= width), "{drawn}");

@@ -1,4 +1,4 @@
-//! The tree of actors of one node, as operators see it: who runs, since when, what was started again and why.
+//! The operator's view of a node's actor tree: each actor's state, uptime, restarts and last exit reason.
 
 mod draw;
 
@@ -10,19 +10,18 @@ use serde::{Deserialize, Serialize};
 
 pub use draw::{Detail, draw};
 
-/// What an actor is doing.
+/// An actor's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ActorState {
-    /// A life has begun and does not take messages yet.
+    /// An incarnation is starting and does not handle messages yet.
     Starting,
-    /// It takes messages.
     Running,
-    /// It failed and waits for its restart.
+    /// The actor failed and is waiting to be restarted.
     BackingOff,
-    /// Its restart budget is spent; it is tried again later, or its parent stops.
+    /// The actor exhausted its restart budget. It is retried later, or its parent stops.
     Down,
-    /// It is not running, and nobody means it to.
+    /// The actor is intentionally not running.
     Stopped,
 }
 
@@ -38,52 +37,47 @@ impl fmt::Display for ActorState {
     }
 }
 
-/// A node's tree, as `GET /api/v1/tree` answers it.
+/// The response to `GET /api/v1/tree`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TreeReport {
-    /// The node's number.
     pub node: NodeId,
-    /// The node's name.
     pub name: String,
-    /// The life of its process.
+    /// Identifies this run of the process.
     pub boot: Boot,
-    /// When the process started, RFC 3339.
+    /// The process start time, in RFC 3339 format.
     pub started: String,
-    /// Seconds since then.
+    /// The process uptime.
     pub seconds: f64,
-    /// The roots, their children nested.
+    /// The root actors, with their children nested.
     pub actors: Vec<ActorReport>,
 }
 
 /// One actor of a [`TreeReport`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ActorReport {
-    /// Unique in the node.
+    /// Unique within the node.
     pub name: String,
-    /// What it is: its name's last part without a number.
+    /// The last component of the name, without its number.
     pub kind: String,
-    /// Its supervisor; none for the root.
+    /// The supervisor's name, or `None` for the root.
     pub parent: Option<String>,
-    /// What it is doing.
     pub state: ActorState,
-    /// Since when, RFC 3339.
+    /// The time at which the actor entered `state`, in RFC 3339 format.
     pub since: String,
-    /// Since how many seconds.
+    /// The time spent in `state`.
     pub seconds: f64,
-    /// How often it was started again.
     pub restarts: u64,
-    /// Why it ended last.
+    /// The reason for the last exit.
     pub last_reason: Option<String>,
-    /// When it ended last, RFC 3339.
+    /// The time of the last exit, in RFC 3339 format.
     pub last_exit: Option<String>,
-    /// Messages that wait.
+    /// The number of queued messages.
     pub mailbox: u64,
-    /// Messages handled, over all lives.
+    /// The number of messages handled by all incarnations.
     pub handled: u64,
-    /// Its restart budget, in words.
+    /// The restart policy, as text.
     pub restart: Option<String>,
-    /// Facts it shows: role, term, leader, applied.
+    /// Details set by the actor, such as role, term, leader and applied index.
     pub details: BTreeMap<String, String>,
-    /// Those it supervises.
     pub children: Vec<ActorReport>,
 }
