@@ -181,13 +181,26 @@ mod tests {
     use crate::board::heads::Pressure;
     use crate::host::system::MachineClock;
     use crate::links::tests::formed;
+    use crate::metrics::tests::assert_scraped;
     use crate::supervision::TreeIdentity;
+    use crate::supervision::tests::StoppedClock;
 
     pub(super) fn board() -> Board {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::Boot(1) };
         let board = Board::new(NodeId(1), 4, &TreeHandle::new(identity, Arc::new(MachineClock), false));
         board.cluster_is(Arc::new(formed(NodeId(1))));
         board
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readiness_and_clock_offset_are_exported() {
+        let (board, registry) = (board(), Metrics::default());
+        board.register_metrics(&registry, Arc::new(StoppedClock));
+        assert_scraped(&registry, &["millpond_ready 0"]);
+        for peer in [2, 3] {
+            board.record_announcement(NodeId(peer), &Announcement::new(true, 8_000_000_000, (0..4).map(ShardId)));
+        }
+        assert_scraped(&registry, &["millpond_ready 1", "millpond_clock_offset_seconds 8"]);
     }
 
     #[test]

@@ -1,85 +1,81 @@
-//! What the system says of this process, by the names that every Prometheus client library gives it.
+//! The standard `process_*` metrics of Prometheus client libraries, read from `/proc` at each scrape.
 
-use std::fmt;
 use std::fs;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::MetricType::{self, Counter, Gauge};
 use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
 
-/// What the system says at a scrape. What it does not say is left out.
-#[derive(Debug)]
-pub(super) struct Process;
+/// A metric's name, help text, type and reader. The reader returns `None` if the system does not provide the value.
+type ProcessMetric = (&'static str, &'static str, MetricType, fn() -> Option<f64>);
 
-/// `/proc/self/stat`.
+pub(super) const METRICS: [ProcessMetric; 7] = [
+    ("process_open_fds", "Open file descriptors", Gauge, open_fds),
+    ("process_max_fds", "Maximum number of open file descriptors", Gauge, max_fds),
+    ("process_resident_memory_bytes", "Resident memory size in bytes", Gauge, resident_bytes),
+    ("process_virtual_memory_bytes", "Virtual memory size in bytes", Gauge, || Some(float(stat()?.virtual_bytes))),
+    ("process_threads", "Number of OS threads", Gauge, || Some(float(stat()?.threads))),
+    ("process_start_time_seconds", "Start time of the process, in seconds since the Unix epoch", Gauge, start_time),
+    ("process_cpu_seconds", "User and system CPU time in seconds", Counter, || Some(seconds(stat()?.cpu_ticks))),
+];
+
+/// Selected fields of `/proc/self/stat`.
 #[derive(Debug, PartialEq, Eq)]
-struct Stat {
-    /// Ticks of the clock on a processor.
-    busy: u64,
+struct ProcStat {
+    /// User and system CPU time in clock ticks.
+    cpu_ticks: u64,
     threads: u64,
-    /// Ticks between the start of the machine and that of the process.
-    started: u64,
+    /// Clock ticks from the boot of the host to the start of the process.
+    start_ticks: u64,
     virtual_bytes: u64,
     resident_pages: u64,
 }
 
-impl Stat {
-    fn read(text: &str) -> Option<Self> {
-        // The name of the process stands in parentheses and may hold anything.
+impl ProcStat {
+    fn parse(text: &str) -> Option<Self> {
+        // The process name is in parentheses and may contain any character.
         let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
-        // The manual counts from 1 and begins with the number and the name.
+        // proc(5) numbers the fields from 1. The first two are the process id and name.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         Some(Self {
-            busy: field(14)? + field(15)?,
+            cpu_ticks: field(14)? + field(15)?,
             threads: field(20)?,
-            started: field(22)?,
+            start_ticks: field(22)?,
             virtual_bytes: field(23)?,
             resident_pages: field(24)?,
         })
     }
 }
 
-/// When the machine started, in seconds since the Unix epoch.
-fn machine_started() -> Option<u64> {
-    let stat = fs::read_to_string("/proc/stat").ok()?;
-    stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
+fn stat() -> Option<ProcStat> {
+    ProcStat::parse(&fs::read_to_string("/proc/self/stat").ok()?)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "times of a process need no last digit")]
+fn open_fds() -> Option<f64> {
+    Some(float(fs::read_dir("/proc/self/fd").ok()?.count() as u64))
+}
+
+fn max_fds() -> Option<f64> {
+    Some(float(getrlimit(Resource::Nofile).current?.min(u32::MAX.into())))
+}
+
+fn resident_bytes() -> Option<f64> {
+    Some(float(stat()?.resident_pages * page_size() as u64))
+}
+
+fn start_time() -> Option<f64> {
+    let host = fs::read_to_string("/proc/stat").ok()?;
+    let host_booted = host.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    Some(float(host_booted) + seconds(stat()?.start_ticks))
+}
+
 fn seconds(ticks: u64) -> f64 {
-    ticks as f64 / clock_ticks_per_second() as f64
+    float(ticks) / float(clock_ticks_per_second())
 }
 
-impl Collector for Process {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut gauge = |name: &str, help: &str, value: Option<f64>| {
-            let Some(value) = value else { return Ok(()) };
-            ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
-        };
-        let count = |count: u64| Some(f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
-        let open = fs::read_dir("/proc/self/fd").ok().and_then(|open| count(open.count() as u64));
-        gauge("process_open_fds", "Files and sockets that are open", open)?;
-        let most = getrlimit(Resource::Nofile).current;
-        gauge("process_max_fds", "Files and sockets that may be open", most.and_then(count))?;
-        let Some(stat) = fs::read_to_string("/proc/self/stat").ok().and_then(|text| Stat::read(&text)) else {
-            return Ok(());
-        };
-        #[expect(clippy::cast_precision_loss, reason = "no process has so many bytes")]
-        let bytes = |bytes: u64| Some(bytes as f64);
-        let resident = stat.resident_pages * page_size() as u64;
-        gauge("process_resident_memory_bytes", "Memory that the process takes", bytes(resident))?;
-        gauge("process_virtual_memory_bytes", "Addresses that the process takes", bytes(stat.virtual_bytes))?;
-        gauge("process_threads", "Threads of the process", count(stat.threads))?;
-        let started = machine_started().and_then(bytes).map(|machine| machine + seconds(stat.started));
-        gauge("process_start_time_seconds", "When the process started, since the Unix epoch", started)?;
-        let counter = ("process_cpu_seconds", "Time of processors that the process took");
-        let busy = encoder.encode_descriptor(counter.0, counter.1, None, MetricType::Counter)?;
-        ConstCounter::new(seconds(stat.busy)).encode(busy)
-    }
+#[expect(clippy::cast_precision_loss, reason = "process statistics are far below 2^53")]
+fn float(value: u64) -> f64 {
+    value as f64
 }
 
 #[cfg(test)]
@@ -87,10 +83,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_blanks_and_parentheses_moves_no_field() {
+    fn spaces_and_parentheses_in_the_process_name_do_not_shift_fields() {
         let text = "42 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23";
-        let stat = Stat { busy: 11 + 12, threads: 17, started: 19, virtual_bytes: 20, resident_pages: 21 };
-        assert_eq!(Stat::read(text), Some(stat));
-        assert_eq!(Stat::read("42 (a) S 1"), None);
+        let stat = ProcStat { cpu_ticks: 11 + 12, threads: 17, start_ticks: 19, virtual_bytes: 20, resident_pages: 21 };
+        assert_eq!(ProcStat::parse(text), Some(stat));
+        assert_eq!(ProcStat::parse("42 (a) S 1"), None);
     }
 }

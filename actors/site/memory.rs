@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use millpond::limits;
 use millpond::memory::MemoryPlan;
+use prometheus_client::metrics::MetricType;
+
+use crate::metrics::Metrics;
 
 /// The memory pools of one node. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -22,6 +25,18 @@ pub struct Accounts {
 impl Accounts {
     pub fn new(plan: MemoryPlan) -> Self {
         Self { plan, requests: Account::new(plan.requests), queries: Account::new(plan.queries) }
+    }
+
+    /// Registers gauges for the capacity and usage of each pool.
+    pub fn register_metrics(&self, metrics: &Metrics) {
+        let per_pool = |name, help, read: fn(&Account) -> u64| {
+            let pools = [("requests", self.requests.clone()), ("queries", self.queries.clone())];
+            metrics.sampled(name, help, MetricType::Gauge, move || {
+                pools.iter().map(|(by, pool)| ([("by", (*by).to_owned())], read(pool))).collect()
+            });
+        };
+        per_pool("memory_planned_bytes", "Capacity of a memory pool", Account::planned);
+        per_pool("memory_used_bytes", "Bytes reserved in a memory pool", Account::used);
     }
 }
 
@@ -129,6 +144,16 @@ impl Drop for Charge {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::tests::assert_scraped;
+
+    #[test]
+    fn capacity_and_usage_are_exported() {
+        let registry = Metrics::default();
+let pools = Accounts { queries: Account::new(9), ..Accounts::default() };
+pools.register_metrics(&registry);
+let _reservation = pools.queries.charge(4).unwrap();
+        assert_scraped(&registry, &["millpond_memory_planned_bytes{by=\"queries\"} 9", "millpond_memory_used_bytes{by=\"queries\"} 4"]);
+    }
 
     #[test]
     fn a_pool_enforces_its_capacity_and_dropped_reservations_are_released() {

@@ -4,7 +4,6 @@ pub mod copies;
 pub mod folder;
 pub mod memory;
 pub mod registry;
-pub mod survey;
 pub mod transfers;
 
 use std::sync::Arc;
