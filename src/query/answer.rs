@@ -1,5 +1,4 @@
-//! Answers as clients read them: Loki's envelope, tail frames, and records by offset. Everything that users sent is
-//! escaped as JSON; nothing of it is interpreted.
+//! JSON response formats: Loki's envelope, tail frames, and records by offset. All user data is JSON-escaped and never interpreted.
 
 use std::time::Duration;
 
@@ -10,27 +9,27 @@ use super::overview::Overviewed;
 use super::written::{Items, Sample, Written, runs, text};
 use crate::id::ShardId;
 
-/// How metadata and what stages found are shown: folded into the stream's labels, or beside each line, as a client asks
-/// with the header `X-Loki-Response-Encoding-Flags: categorize-labels`.
+/// Where metadata and parsed labels appear in a response. Clients choose with the header `X-Loki-Response-Encoding-Flags:
+/// categorize-labels`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
-    /// Part of the stream's labels.
+    /// Merged into the stream's labels.
     #[default]
     Folded,
-    /// The third element of each value.
+    /// In a third element of each value, after the timestamp and the line.
     Categorized,
 }
 
-/// How long an answer took.
+/// The timings of a query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Took {
-    /// Waiting for room.
+    /// Time spent waiting for admission.
     pub queued: Duration,
-    /// Running.
+    /// Total execution time.
     pub ran: Duration,
-    /// Of that, taking the parts of the shards.
+    /// The part of `ran` spent adding the shards' partial results.
     pub gathered: Duration,
-    /// Of that, making one answer of them.
+    /// The part of `ran` spent computing the final result.
     pub merged: Duration,
 }
 
@@ -38,7 +37,7 @@ fn store(matched: u64, read: u64, chunk: &Value) -> Value {
     json!({ "totalChunksRef": matched, "totalChunksDownloaded": read, "chunk": chunk })
 }
 
-/// Loki's statistics: what is in no segment counts as its ingesters', what is sealed as its store's.
+/// Builds Loki's `stats` object. Head records are reported under `ingester`, and segments under `querier.store`.
 fn stats(answer: &Answer, returned: usize, took: Took) -> Value {
     let Answer { seen, parts, .. } = answer;
     let time = took.ran.as_secs_f64();
@@ -75,7 +74,7 @@ fn stats(answer: &Answer, returned: usize, took: Took) -> Value {
 }
 
 impl Answer {
-    /// Loki's envelope, or what stands for it where Loki has none, to be written piece by piece.
+    /// Returns an incremental JSON writer for the response, in Loki's format where Loki defines one.
     pub fn written(mut self, encoding: Encoding, took: Took) -> Written {
         let end = self.end();
         let data = |items, end| Written::new("{\"data\":[".to_owned(), items, format!("]{end}"));
@@ -102,7 +101,7 @@ impl Answer {
         }
     }
 
-    /// The same at once.
+    /// Encodes the whole response at once.
     pub fn to_json(&self, encoding: Encoding, took: Took) -> Vec<u8> {
         self.clone().written(encoding, took).rest()
     }
@@ -120,7 +119,7 @@ impl Answer {
         text(&whole)
     }
 
-    /// What stands before a result and after it. Names are in their order, as in every JSON that Millpond writes.
+    /// Returns the JSON before and after the `result` value. Keys are sorted, as in all JSON that Millpond writes.
     fn result(&self, kind: &str, returned: usize, encoding: Encoding, took: Took) -> (String, String) {
         let categorized = encoding == Encoding::Categorized && kind == "streams";
         let flags = if categorized { "\"encodingFlags\":[\"categorize-labels\"]," } else { "" };
@@ -131,7 +130,7 @@ impl Answer {
         (format!("{{\"data\":{{{flags}{explain}\"result\":"), after)
     }
 
-    /// What follows the data.
+    /// Returns the JSON that follows the `data` value.
     fn end(&self) -> String {
         if self.missing.is_empty() {
             return ",\"status\":\"success\"}".to_owned();
@@ -140,18 +139,19 @@ impl Answer {
     }
 }
 
-/// One frame of a tail: the records in their order.
+/// Encodes one tail frame, preserving the order of the records.
 pub fn tail_frame(records: &[AnswerRecord], encoding: Encoding) -> String {
     let flags = if encoding == Encoding::Categorized { "\"encodingFlags\":[\"categorize-labels\"]," } else { "" };
     format!("{{\"dropped_entries\":[],{flags}\"streams\":[{}]}}", runs(records, encoding))
 }
 
-/// Records by offset as one JSON object a line.
+/// Encodes records read by offset as newline-delimited JSON.
 pub fn offsets_ndjson(records: Vec<AnswerRecord>) -> Written {
     Written::new(String::new(), Items::Lines(records.into_iter()), String::new())
 }
 
-/// Records by offset as one JSON object: `next` is where to go on, `end` the first offset not given out.
+/// Encodes records read by offset as one JSON object. `next` is the offset to continue from, and `end` is the shard's end offset
+/// (exclusive).
 pub fn offsets_json(shard: ShardId, records: Vec<AnswerRecord>, next: u64, end: u64) -> Written {
     let head = format!("{{\"shard\":{},\"next\":{next},\"end\":{end},\"records\":[", shard.0);
     Written::new(head, Items::Offsets(records.into_iter()), "]}".to_owned())
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stages_found_is_part_of_the_stream_or_shown_beside_the_line() {
+    fn parsed_labels_are_merged_into_the_stream_or_attached_to_the_line() {
         let with = |level: &str| AnswerRecord {
             parsed: pairs(&[("empty", ""), ("level", level)]),
             ..record(1, "x", &[("app", "m"), ("k", "v")])
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_carry_metadata_in_their_labels() {
+    fn folded_encoding_merges_metadata_into_stream_labels() {
         let found =
             answer(Outcome::Records(vec![record(2, "x\n<b>", &[("app", "m"), ("k", "v")]), record(1, "y", &[])]));
         let json = parsed(&found.to_json(Encoding::Folded, Took::default()));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn categorized_streams_carry_metadata_beside_each_line() {
+    fn categorized_encoding_attaches_metadata_to_each_line() {
         let found = answer(Outcome::Records(vec![record(2, "x", &[("k", "v")]), record(1, "y", &[])]));
         let json = parsed(&found.to_json(Encoding::Categorized, Took::default()));
         let expected = json!([{ "stream": { "app": "a\"b" }, "values": [
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_strings_and_times_are_seconds() {
+    fn sample_values_are_strings_and_timestamps_are_seconds() {
         let points = Points { start: 1_500_000_000, step: 500_000_000, count: 2 };
         let labels = || Labels::new([("a", "b")]);
         let series = Series { labels: labels(), points: vec![(0, 1.0), (1, 0.1)] };
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_answer_says_so() {
+    fn a_partial_result_has_a_flag_and_a_warning() {
         let mut found = answer(Outcome::Texts(vec!["app".into()]));
         found.missing.push((ShardId(5), "no leader".into()));
         let json = parsed(&found.to_json(Encoding::Folded, Took::default()));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn records_by_offset_are_a_line_each() {
+    fn ndjson_has_one_line_per_record() {
         let lines = offsets_ndjson(vec![record(1, "a\nb", &[("k", "v")]), record(2, "c", &[])]).rest();
         assert_eq!(lines.iter().filter(|byte| **byte == b'\n').count(), 2);
         let first = parsed(lines.split(|byte| *byte == b'\n').next().unwrap());

@@ -1,7 +1,7 @@
-//! LogQL as data: what the parser makes of a query's text and what travels to the shards.
+//! The LogQL syntax tree, which the parser produces and shard requests carry.
 //!
-//! Nothing here is compiled or bound to a time range. `text` writes a tree as LogQL again. Source: the LogQL pages of
-//! Loki's documentation (<https://grafana.com/docs/loki/latest/query/>).
+//! The tree is neither compiled nor bound to a time range. The `text` module formats it as LogQL. Reference:
+//! <https://grafana.com/docs/loki/latest/query/>.
 
 mod text;
 
@@ -10,61 +10,61 @@ use serde::{Deserialize, Serialize};
 pub use crate::matcher::{MatchOp, Matcher};
 pub(super) use text::{STAGES, Size, Span};
 
-/// A whole query.
+/// A LogQL query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Expr {
-    /// Records.
+    /// A log query.
     Logs(LogExpr),
-    /// Numbers over time.
+    /// A metric query.
     Metric(MetricExpr),
 }
 
-/// A stream selector and the pipeline after it.
+/// A stream selector and its pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct LogExpr {
-    /// All must hold for a stream.
+    /// A stream must satisfy all matchers.
     pub matchers: Vec<Matcher>,
-    /// What a line goes through, in the order it was written.
+    /// The pipeline stages, in source order.
     pub stages: Vec<Stage>,
 }
 
 /// One stage of a pipeline.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Lines that do not pass are left out.
+    /// A line filter.
     Filter(LineFilter),
-    /// `| json`: every scalar of the line's object as a label, or only these.
+    /// `| json`: extracts the listed fields as labels, or all scalars if the list is empty.
     Json(Vec<Extraction>),
-    /// `| logfmt`: every pair of the line as a label, or only these.
+    /// `| logfmt`: extracts key-value pairs as labels.
     Logfmt {
-        /// `--strict`: a line that is no logfmt is an error.
+        /// `--strict`: a line that is not valid logfmt is an error.
         strict: bool,
         /// `--keep-empty`: keys without a value become empty labels.
         keep_empty: bool,
-        /// Which; none: all.
+        /// The fields to extract. Empty means all.
         fields: Vec<Extraction>,
     },
-    /// `| pattern "<ip> - <user>"`: captures as labels.
+    /// `| pattern "<ip> - <user>"`: extracts the captures as labels.
     Pattern(String),
-    /// `| regexp "(?P<name>..)"`: named captures as labels.
+    /// `| regexp "(?P<name>..)"`: extracts the named captures as labels.
     Regexp(String),
-    /// `| unpack`: a line that `pack` made.
+    /// `| unpack`: restores the line and labels written by Promtail's `pack` stage.
     Unpack,
-    /// Records whose labels do not pass are left out.
+    /// A label filter.
     Labels(LabelFilter),
-    /// `| line_format`: a template writes the line anew.
+    /// `| line_format`: rewrites the line with a template.
     LineFormat(String),
-    /// `| label_format`: labels are renamed or written by templates.
+    /// `| label_format`: renames labels or sets them from templates.
     LabelFormat(Vec<LabelFormat>),
-    /// `| drop`: without these labels.
+    /// `| drop`: removes the listed labels.
     Drop(Vec<LabelChoice>),
-    /// `| keep`: without all other labels.
+    /// `| keep`: removes all but the listed labels.
     Keep(Vec<LabelChoice>),
-    /// `| decolorize`: without ANSI sequences.
+    /// `| decolorize`: removes ANSI escape sequences.
     Decolorize,
 }
 
-/// How a line is compared.
+/// A line filter operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FilterOp {
     /// `|=`
@@ -81,34 +81,33 @@ pub enum FilterOp {
     NotPattern,
 }
 
-/// One condition on a line: any of the alternatives, or with a negative operator none of them.
+/// A line filter. A line passes if it matches any alternative or, with a negative operator, none of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LineFilter {
-    /// How.
     pub op: FilterOp,
-    /// With what; at least one.
+    /// The operands joined by `or`. Never empty.
     pub alternatives: Vec<Needle>,
 }
 
-/// What a line is searched for.
+/// An operand of a line filter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Needle {
-    /// A text, an expression or a pattern.
+    /// A substring, regular expression or pattern, depending on the operator.
     Text(String),
-    /// `ip("..")`: an address in this range or network; with `|=` and `!=` alone.
+    /// `ip("..")`: an address, range or network. Valid only with `|=` and `!=`.
     Ip(String),
 }
 
-/// `label="expression"` of `json` and `logfmt`.
+/// A `label="expression"` argument of `json` or `logfmt`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extraction {
     /// The label to set.
     pub label: String,
-    /// The path of a JSON value (`a.b[0]["c d"]`), the key of a logfmt pair.
+    /// A JSON path such as `a.b[0]["c d"]`, or a logfmt key.
     pub expression: String,
 }
 
-/// How numbers are compared.
+/// A numeric comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compare {
     /// `==`, and `=` in label filters
@@ -128,47 +127,37 @@ pub enum Compare {
 /// A condition on the labels of a record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LabelFilter {
-    /// As text.
+    /// A string comparison.
     Text(Matcher),
-    /// As a number.
+    /// A numeric comparison.
     Number {
-        /// The label.
         name: String,
-        /// How.
         op: Compare,
-        /// With what.
         value: f64,
     },
-    /// As a duration such as `1.5s`.
+    /// A comparison with a duration such as `1.5s`.
     Duration {
-        /// The label.
         name: String,
-        /// How.
         op: Compare,
-        /// With what, in nanoseconds.
+        /// In nanoseconds.
         value: i64,
     },
-    /// As bytes such as `20KB`.
+    /// A comparison with a size such as `20KB`.
     Bytes {
-        /// The label.
         name: String,
-        /// How.
         op: Compare,
-        /// With how many.
         value: u64,
     },
-    /// As an address: `name = ip("10.0.0.0/8")`.
+    /// An address match: `name = ip("10.0.0.0/8")`.
     Ip {
-        /// The label.
         name: String,
-        /// Whether the address is to be outside: `!=`.
+        /// True for `!=`.
         negative: bool,
         /// The address, range or network.
         range: String,
     },
-    /// Both hold: `and`, `,` or nothing between them.
+    /// A conjunction, written as `and`, `,` or only whitespace.
     And(Box<Self>, Box<Self>),
-    /// At least one holds.
     Or(Box<Self>, Box<Self>),
 }
 
@@ -177,117 +166,91 @@ pub enum LabelFilter {
 pub struct LabelFormat {
     /// The label to set.
     pub label: String,
-    /// From what.
     pub source: LabelSource,
 }
 
-/// Where `label_format` takes a value from.
+/// The right-hand side of a `label_format` assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LabelSource {
-    /// Another label, which goes: `dst=src`.
+    /// `dst=src`: renames `src` to `dst`.
     Rename(String),
     /// A template: `dst="{{.src}}"`.
     Template(String),
 }
 
-/// A label of `drop` and `keep`.
+/// An argument of `drop` or `keep`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LabelChoice {
-    /// By its name.
+    /// Selects a label by name.
     Name(String),
-    /// Only where its value fits: `level="debug"`.
+    /// Selects a label only if its value matches, as in `level="debug"`.
     Where(Matcher),
 }
 
-/// The number of each record that a range aggregation takes.
+/// An `unwrap` clause, which takes the sample value of a range aggregation from a label.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Unwrap {
-    /// The label with the number.
     pub label: String,
-    /// How it is read.
     pub convert: Convert,
-    /// What must hold after it was read, such as `__error__=""`, in the order it was written.
+    /// Label filters applied after the conversion, such as `__error__=""`, in source order.
     pub filters: Vec<LabelFilter>,
 }
 
-/// How an unwrapped label becomes a number.
+/// How an unwrapped label is converted to a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Convert {
-    /// A number.
+    /// Parsed as a float.
     Number,
-    /// `duration(label)`: seconds.
+    /// `duration(label)`: a duration in seconds.
     Duration,
-    /// `duration_seconds(label)`: the same.
+    /// `duration_seconds(label)`: same as `duration`.
     DurationSeconds,
-    /// `bytes(label)`: bytes.
+    /// `bytes(label)`: a size in bytes.
     Bytes,
 }
 
-/// What is made of the records in a window.
+/// A range aggregation function, such as `count_over_time`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RangeOp {
-    /// `count_over_time`
     CountOverTime,
-    /// `rate`: records per second, or the sum of unwrapped numbers per second
+    /// Records per second, or the sum of unwrapped values per second.
     Rate,
-    /// `rate_counter`: as `rate` of Prometheus, of a counter that may begin anew
+    /// Prometheus's `rate`, which treats the values as a counter that may reset.
     RateCounter,
-    /// `bytes_over_time`
     BytesOverTime,
-    /// `bytes_rate`, bytes per second
+    /// Bytes per second.
     BytesRate,
-    /// `sum_over_time`
     SumOverTime,
-    /// `avg_over_time`
     AvgOverTime,
-    /// `min_over_time`
     MinOverTime,
-    /// `max_over_time`
     MaxOverTime,
-    /// `first_over_time`
     FirstOverTime,
-    /// `last_over_time`
     LastOverTime,
-    /// `stddev_over_time`
     StddevOverTime,
-    /// `stdvar_over_time`
     StdvarOverTime,
-    /// `quantile_over_time`
     QuantileOverTime,
-    /// `absent_over_time`
     AbsentOverTime,
 }
 
-/// How series become fewer, or come in an order.
+/// A vector aggregation or sorting function, such as `sum` or `sort`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AggregateOp {
-    /// `sum`
     Sum,
-    /// `count`
     Count,
-    /// `min`
     Min,
-    /// `max`
     Max,
-    /// `avg`
     Avg,
-    /// `stddev`
     Stddev,
-    /// `stdvar`
     Stdvar,
-    /// `topk`
     Topk,
-    /// `bottomk`
     Bottomk,
-    /// `approx_topk`, which is exact here
+    /// `approx_topk`, which Millpond computes exactly.
     ApproxTopk,
-    /// `sort`
     Sort,
-    /// `sort_desc`
     SortDesc,
 }
 
-/// What two sides become.
+/// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BinaryOp {
     /// `+`
@@ -302,120 +265,104 @@ pub enum BinaryOp {
     Modulo,
     /// `^`
     Power,
-    /// A comparison: it lets points through, or with `bool` gives 0 and 1.
+    /// A comparison, which filters samples or, with `bool`, returns 0 or 1.
     Compare(Compare),
-    /// `and`
     And,
-    /// `or`
     Or,
-    /// `unless`
     Unless,
 }
 
-/// Which labels tell the series of an aggregation apart.
+/// The `by` or `without` clause of an aggregation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grouping {
-    /// These alone; none of them: one series.
+    /// Groups by these labels. An empty list gives a single series.
     By(Vec<String>),
-    /// All but these.
+    /// Groups by all other labels.
     Without(Vec<String>),
 }
 
-/// Which labels the two sides of an operator must share.
+/// The labels on which a binary operator matches series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Matching {
-    /// `on`: these.
+    /// `on`: matches on these labels.
     On(Vec<String>),
-    /// `ignoring`: all but these. None of them where nothing is written.
+    /// `ignoring`: matches on all other labels. The default is an empty list.
     Ignoring(Vec<String>),
 }
 
-/// How many series of one side may meet one of the other.
+/// The cardinality of vector matching.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cardinality {
-    /// One.
     OneToOne,
-    /// `group_left`: many of the left side, which take these labels from the right.
+    /// `group_left`, with the labels to copy from the right side.
     ManyToOne(Vec<String>),
-    /// `group_right`: many of the right side, which take these labels from the left.
+    /// `group_right`, with the labels to copy from the left side.
     OneToMany(Vec<String>),
 }
 
-/// A number for each series of records in a sliding window.
+/// A range aggregation, which computes one value per series over a sliding window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RangeExpr {
-    /// What it is.
     pub op: RangeOp,
-    /// The quantile, of `quantile_over_time` alone.
+    /// The quantile. Only for `quantile_over_time`.
     pub parameter: Option<f64>,
-    /// Of which records.
     pub logs: LogExpr,
-    /// Of which number of them; `None`: of the records themselves.
+    /// The source of sample values. If `None`, records or bytes are counted.
     pub unwrap: Option<Unwrap>,
-    /// The window in nanoseconds, above zero. At time t it is (t - offset - window, t - offset].
+    /// The window length in nanoseconds, always positive. At time t the window is (t - offset - window, t - offset].
     pub window: i64,
-    /// How far the window lies back, in nanoseconds; below zero: ahead.
+    /// Shifts the window into the past, in nanoseconds. Negative values shift it into the future.
     pub offset: i64,
-    /// What tells series apart; `None`: every label.
+    /// If `None`, series are grouped by all labels.
     pub grouping: Option<Grouping>,
 }
 
-/// Numbers over time.
+/// A metric query expression.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum MetricExpr {
     /// A scalar.
     Number(f64),
     /// `vector(n)`: one series without labels.
     Vector(f64),
-    /// Records in a window.
+    /// A range aggregation.
     Range(RangeExpr),
-    /// Fewer series, or in an order.
+    /// A vector aggregation or sort.
     Aggregate {
-        /// How.
         op: AggregateOp,
-        /// How many, of `topk`, `bottomk` and `approx_topk` alone.
+        /// The `k` of `topk`, `bottomk` and `approx_topk`.
         parameter: Option<u32>,
-        /// By which labels; one group where nothing is written.
+        /// Defaults to a single group.
         grouping: Grouping,
-        /// Of what.
         inner: Box<MetricExpr>,
     },
-    /// Arithmetic, comparison and sets, point by point.
+    /// An arithmetic, comparison or set operation, applied at each point.
     Binary {
-        /// How.
         op: BinaryOp,
-        /// Of comparisons: 0 and 1 rather than a filter.
+        /// Whether a comparison returns 0 or 1 instead of filtering.
         bool_modifier: bool,
-        /// Which series of the sides meet.
         matching: Matching,
-        /// How many of them.
         cardinality: Cardinality,
-        /// The left side.
         left: Box<MetricExpr>,
-        /// The right side.
         right: Box<MetricExpr>,
     },
     /// `label_replace(inner, "to", "replacement", "from", "regex")`
     LabelReplace {
-        /// Of what.
         inner: Box<MetricExpr>,
         /// The label to set.
         to: String,
-        /// Its value, with `$1` for captures.
+        /// The new value, in which `$1` refers to a capture.
         replacement: String,
         /// The label to read.
         from: String,
-        /// What must match its whole value.
+        /// Must match the whole value of `from`.
         regex: String,
     },
 }
 
 impl FilterOp {
-    /// All.
     pub const ALL: [Self; 6] =
         [Self::Contains, Self::NotContains, Self::Matches, Self::NotMatches, Self::Pattern, Self::NotPattern];
 
-    /// As LogQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Contains => "|=",
@@ -427,7 +374,7 @@ impl FilterOp {
         }
     }
 
-    /// Whether a line passes for what it holds rather than for what it lacks.
+    /// Returns true if the filter keeps matching lines, and false if it drops them.
     pub fn is_positive(self) -> bool {
         matches!(self, Self::Contains | Self::Matches | Self::Pattern)
     }
@@ -439,11 +386,9 @@ impl FilterOp {
 }
 
 impl Compare {
-    /// All.
     pub const ALL: [Self; 6] =
         [Self::Equal, Self::NotEqual, Self::Greater, Self::GreaterEqual, Self::Less, Self::LessEqual];
 
-    /// As LogQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Equal => "==",
@@ -455,7 +400,7 @@ impl Compare {
         }
     }
 
-    /// Whether it holds; of NaN nothing holds but `!=`.
+    /// Evaluates the comparison. With a NaN operand, only `!=` is true.
     pub fn holds<T: PartialOrd>(self, left: &T, right: &T) -> bool {
         match self {
             Self::Equal => left == right,
@@ -469,7 +414,7 @@ impl Compare {
 }
 
 impl RangeOp {
-    /// All, in the order errors name them.
+    /// All functions, in the order that error messages list them.
     pub const ALL: [Self; 15] = [
         Self::CountOverTime,
         Self::Rate,
@@ -488,7 +433,6 @@ impl RangeOp {
         Self::AbsentOverTime,
     ];
 
-    /// As LogQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::CountOverTime => "count_over_time",
@@ -509,17 +453,17 @@ impl RangeOp {
         }
     }
 
-    /// Whether it may be made of records, without `unwrap`.
+    /// Returns true if the function may be used without `unwrap`.
     pub fn takes_records(self) -> bool {
         matches!(self, Self::CountOverTime | Self::Rate | Self::BytesOverTime | Self::BytesRate | Self::AbsentOverTime)
     }
 
-    /// Whether it may be made of unwrapped numbers.
+    /// Returns true if the function may be used with `unwrap`.
     pub fn takes_numbers(self) -> bool {
         !matches!(self, Self::CountOverTime | Self::BytesOverTime | Self::BytesRate)
     }
 
-    /// Whether `by` and `without` may follow.
+    /// Returns true if the function accepts `by` and `without`.
     pub fn takes_grouping(self) -> bool {
         self.takes_numbers()
             && !matches!(self, Self::SumOverTime | Self::AbsentOverTime | Self::Rate | Self::RateCounter)
@@ -530,14 +474,14 @@ impl RangeOp {
         matches!(self, Self::BytesOverTime | Self::BytesRate)
     }
 
-    /// Whether the count is divided by the window's seconds.
+    /// Returns true if the result is divided by the window length in seconds.
     pub fn is_rate(self) -> bool {
         matches!(self, Self::Rate | Self::BytesRate)
     }
 }
 
 impl AggregateOp {
-    /// All, in the order errors name them.
+    /// All functions, in the order that error messages list them.
     pub const ALL: [Self; 12] = [
         Self::Sum,
         Self::Count,
@@ -553,7 +497,6 @@ impl AggregateOp {
         Self::SortDesc,
     ];
 
-    /// As LogQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Sum => "sum",
@@ -571,19 +514,18 @@ impl AggregateOp {
         }
     }
 
-    /// Whether `by` and `without` may stand with it: an order has no groups, and Loki documents none for `approx_topk`.
+    /// Returns true if the function accepts `by` and `without`. Sorting has no groups, and Loki documents none for `approx_topk`.
     pub fn takes_grouping(self) -> bool {
         !matches!(self, Self::ApproxTopk | Self::Sort | Self::SortDesc)
     }
 
-    /// Whether it takes a number of series.
+    /// Returns true if the function takes a `k` parameter.
     pub fn takes_parameter(self) -> bool {
         matches!(self, Self::Topk | Self::Bottomk | Self::ApproxTopk)
     }
 }
 
 impl BinaryOp {
-    /// All.
     pub const ALL: [Self; 15] = [
         Self::Add,
         Self::Subtract,
@@ -602,7 +544,6 @@ impl BinaryOp {
         Self::Unless,
     ];
 
-    /// As LogQL writes it.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Add => "+",
@@ -618,7 +559,7 @@ impl BinaryOp {
         }
     }
 
-    /// How tight it binds: `or`, `and` and `unless`, comparisons, sums, products, powers.
+    /// Returns the operator precedence. Higher values bind more tightly.
     pub fn tightness(self) -> u8 {
         match self {
             Self::Or => 1,
@@ -630,14 +571,14 @@ impl BinaryOp {
         }
     }
 
-    /// Whether it works on sets of series.
+    /// Returns true for the set operators `and`, `or` and `unless`.
     pub fn is_set(self) -> bool {
         matches!(self, Self::And | Self::Or | Self::Unless)
     }
 }
 
 impl MetricExpr {
-    /// Whether it is one number at each time, without labels and without a series.
+    /// Returns true if the expression evaluates to a scalar instead of a vector.
     pub fn is_scalar(&self) -> bool {
         match self {
             Self::Number(_) => true,
@@ -646,7 +587,7 @@ impl MetricExpr {
         }
     }
 
-    /// Both sides joined without any word after the operator.
+    /// Creates a binary expression without modifiers.
     pub fn binary(op: BinaryOp, left: Self, right: Self) -> Self {
         Self::Binary {
             op,
@@ -660,7 +601,7 @@ impl MetricExpr {
 }
 
 impl RangeExpr {
-    /// Of the records themselves, without a word after the range.
+    /// Creates a range aggregation without `unwrap`, offset or grouping.
     pub fn new(op: RangeOp, logs: LogExpr, window: i64) -> Self {
         Self { op, parameter: None, logs, unwrap: None, window, offset: 0, grouping: None }
     }

@@ -1,44 +1,44 @@
-//! Pattern expressions such as `<ip> - <_> "<method> <_>"`: names and `<_>` stand for text, all else for itself.
+//! LogQL pattern expressions such as `<ip> - <_> "<method> <_>"`. `<name>` and `<_>` are captures, and everything else is literal.
 //!
-//! As a parser (`| pattern`) an expression is anchored at the start of the line, each capture ends where the next
-//! literal first occurs, and a literal that does not occur gives its capture the rest of the line and ends the parsing.
-//! As a filter (`|>`, `!>`) it is anchored at both ends, and each `<_>` stands for at least one character.
+//! As a parser (`| pattern`), an expression is anchored at the start of the line, and each capture ends at the first occurrence of the next
+//! literal. If that literal is missing, the capture takes the rest of the line and parsing stops. As a filter (`|>`, `!>`), an expression
+//! is anchored at both ends, and each `<_>` matches at least one character.
 
 use memchr::memmem::Finder;
 
-/// Why a text is no pattern expression.
+/// An invalid pattern expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaptureError {
     /// The parser would extract nothing.
     #[error("at least one named capture, such as <name>, is required")]
     NoName,
-    /// A filter extracts nothing.
+    /// A filter has a named capture.
     #[error("named captures such as <{0}> are not allowed in a filter; write <_>")]
     Name(String),
-    /// Nothing tells where the first capture ends.
-    #[error("two captures without a text between them")]
+    /// Two captures are adjacent, so the end of the first is ambiguous.
+    #[error("consecutive captures must be separated by literal text")]
     Adjacent,
-    /// One name for two captures.
+    /// Two captures have the same name.
     #[error("the capture <{0}> occurs more than once")]
     Twice(String),
 }
 
 #[derive(Clone, Debug)]
 enum PatternPiece {
-    /// `None`: `<_>`.
+    /// A capture with its name, or `None` for `<_>`.
     Capture(Option<String>),
     Literal(Box<Finder<'static>>),
 }
 
-/// A pattern expression, ready to run in time linear in the line for each of its literals.
+/// A compiled pattern expression. Matching takes linear time in the line length for each literal.
 #[derive(Clone, Debug)]
 pub struct Capture {
-    /// Literals and captures take turns.
+    /// Alternating literals and captures.
     parts: Vec<PatternPiece>,
 }
 
 impl Capture {
-    /// An expression that extracts: with a named capture, every name once.
+    /// Compiles an expression for `| pattern`. It needs at least one named capture, and names must be unique.
     pub fn parser(text: &str) -> Result<Self, CaptureError> {
         let parts = parts(text)?;
         let mut names: Vec<&str> = parts.iter().filter_map(name).collect();
@@ -52,7 +52,7 @@ impl Capture {
         }
     }
 
-    /// An expression that only passes lines: without any named capture. The empty one passes empty lines.
+    /// Compiles an expression for a line filter. Named captures are not allowed. The empty expression matches empty lines.
     pub fn filter(text: &str) -> Result<Self, CaptureError> {
         let parts = parts(text)?;
         match parts.iter().find_map(name) {
@@ -61,7 +61,7 @@ impl Capture {
         }
     }
 
-    /// The names and what they stand for in a line, in their order, as far as the line follows the expression.
+    /// Returns the named captures and their values in order, stopping where the line no longer matches.
     pub fn captures<'a>(&self, line: &'a str) -> impl Iterator<Item = (&str, &'a str)> {
         let mut parts = self.parts.iter().peekable();
         let mut rest = Some(line);
@@ -86,7 +86,7 @@ impl Capture {
         })
     }
 
-    /// The longest text that every line which follows the expression holds; empty where there is none.
+    /// Returns the longest literal, which every matching line contains. Empty if there are no literals.
     pub fn literal(&self) -> &[u8] {
         let literals = self.parts.iter().map(|part| match part {
             PatternPiece::Literal(literal) => literal.needle(),
@@ -95,10 +95,10 @@ impl Capture {
         literals.max_by_key(|literal| literal.len()).unwrap_or_default()
     }
 
-    /// Whether a whole line follows the expression.
+    /// Returns true if the whole line matches.
     pub fn is_match(&self, line: impl AsRef<[u8]>) -> bool {
         let mut rest = line.as_ref();
-        // What the capture before the next literal must have at least.
+        // The minimum length of the capture before the next literal.
         let mut gap = 0;
         for (at, part) in self.parts.iter().enumerate() {
             let PatternPiece::Literal(literal) = part else {
@@ -129,7 +129,7 @@ fn name(part: &PatternPiece) -> Option<&str> {
     }
 }
 
-/// What stands before the first occurrence of a literal, and what after it.
+/// Splits `text` around the first occurrence of `literal`.
 fn split<'a>(literal: &Finder<'_>, text: &'a str) -> Option<(&'a str, &'a str)> {
     let start = literal.find(text.as_bytes())?;
     Some((&text[..start], &text[start + literal.needle().len()..]))
@@ -160,7 +160,7 @@ fn parts(text: &str) -> Result<Vec<PatternPiece>, CaptureError> {
     Ok(parts)
 }
 
-/// The length of the name that a text begins with, where a `>` follows it.
+/// Returns the length of the capture name at the start of `text`, if it is followed by `>`.
 fn name_length(text: &str) -> Option<usize> {
     let length = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
     let known = text[length..].starts_with('>') && !text.starts_with(|c: char| c.is_ascii_digit());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_lines_are_taken_apart() {
+    fn parses_the_examples_from_the_loki_docs() {
         let line = "0.191.12.2 - - [10/Jun/2021:09:14:29 +0000] \"GET /api/plugins/versioncheck HTTP/1.1\" 200 2 \"-\" \
                     \"Go-http-client/2.0\" \"13.76.247.102, 34.120.177.193\" \"TLSv1.2\" \"US\" \"\"";
         let expression = "<ip> - - <_> \"<method> <uri> <_>\" <status> <size> <_> \"<agent>\" <_>";
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn parsing_goes_as_far_as_the_line_follows() {
+    fn parsing_stops_at_the_first_mismatch() {
         for (expression, line, want) in [
             ("<a> <b>", "1 2 3", "a=1 b=2 3"),
             ("x<a>", "x1", "a=1"),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_that_say_too_little_are_refused() {
+    fn invalid_expressions_are_rejected() {
         for (expression, want) in [
             ("", CaptureError::NoName),
             ("text", CaptureError::NoName),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_held_to_the_whole_line() {
+    fn a_filter_must_match_the_whole_line() {
         let push = "ts=2024-04-05T08:40:13.585911094Z caller=http.go:194 level=debug traceID=23e54a271db607cc \
                     orgID=3648 msg=\"POST /push.v1.PusherService/Push (200) 12.684035ms\"";
         for (expression, line, want) in [
@@ -290,7 +290,7 @@ mod tests {
         }
 
         #[test]
-        fn a_filter_passes_what_the_same_regular_expression_passes(
+        fn a_filter_agrees_with_the_equivalent_regex(
             literals in prop::collection::vec("[ab]{1,2}", 0..4),
             open in any::<bool>(),
             closed in any::<bool>(),
@@ -306,7 +306,7 @@ mod tests {
         }
 
         #[test]
-        fn fields_between_blanks_come_back(fields in prop::collection::vec("[a-z0-9<>]{0,6}", 1..6)) {
+        fn space_separated_fields_round_trip(fields in prop::collection::vec("[a-z0-9<>]{0,6}", 1..6)) {
             let names: Vec<_> = (0..fields.len()).map(|at| format!("f{at}")).collect();
             let expression = names.iter().map(|name| format!("<{name}>")).collect::<Vec<_>>().join(" ");
             let line = fields.join(" ");

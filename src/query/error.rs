@@ -1,6 +1,6 @@
-//! What can go wrong with a query, from its first character to its answer.
+//! Errors from parsing, planning and executing queries.
 //!
-//! The errors travel between nodes, so they are plain data; a node never sees another's types behind them.
+//! These errors are sent between nodes, so they are plain data and do not wrap source errors.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,140 +9,124 @@ use crate::id::ShardId;
 use crate::storage::segment::LostRange;
 use crate::versioned::VersionedError;
 
-/// What the parser refused.
+/// The reason for a parse error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ParseCause {
-    /// Something else should stand here.
+    /// An unexpected token.
     #[error("syntax error: expected {expected}, found {found}")]
     Expected {
-        /// What would have been understood.
         expected: String,
-        /// What stands there.
         found: String,
     },
-    /// A character that starts nothing.
+    /// A character that cannot start a token.
     #[error("syntax error: unexpected character {0:?}")]
     Character(char),
-    /// A string without its closing quote.
+    /// A string without a closing quote.
     #[error("syntax error: the string that starts here is not closed")]
     OpenString,
-    /// A backslash sequence that LogQL does not know.
+    /// An invalid escape sequence.
     #[error(
-        "syntax error: unknown escape in a string; \\n \\r \\t \\\\ \\\" \\' \\xHH \\uHHHH \\UHHHHHHHH \\NNN are known"
+        "syntax error: invalid escape sequence in string; valid escapes are \\n \\r \\t \\\\ \\\" \\' \\xHH \\uHHHH \\UHHHHHHHH \
+         \\NNN"
     )]
     Escape,
-    /// A number that is none, or not finite.
+    /// A malformed or non-finite number.
     #[error("syntax error: {0:?} is not a number")]
     Number(String),
-    /// A duration that is none, or too long.
+    /// A malformed or out-of-range duration.
     #[error("syntax error: {0:?} is not a duration such as 5m or 1h30m")]
     Duration(String),
-    /// A number of bytes that is none, or too large.
+    /// A malformed or out-of-range size.
     #[error("syntax error: {0:?} is not a number of bytes such as 20KB or 1.5MiB")]
     Size(String),
-    /// `unwrap` where no number is made of records.
-    #[error("unwrap stands only within a range aggregation such as sum_over_time")]
+    /// `unwrap` outside a range aggregation.
+    #[error("unwrap is only allowed inside a range aggregation such as sum_over_time")]
     UnwrapOutside,
-    /// A range aggregation of numbers without `unwrap`.
+    /// A range aggregation that requires `unwrap` has none.
     #[error("invalid aggregation {0} without unwrap")]
     UnwrapMissing(String),
-    /// A range aggregation of records with `unwrap`.
+    /// A range aggregation that does not allow `unwrap` has one.
     #[error("invalid aggregation {0} with unwrap")]
     UnwrapUnwanted(String),
-    /// An aggregation that knows no `by` and `without`.
+    /// `by` or `without` on an aggregation that does not support grouping.
     #[error("grouping not allowed for {0} aggregation")]
     GroupingUnwanted(String),
-    /// A number before the series that the aggregation does not take.
+    /// A parameter for an aggregation that takes none.
     #[error("parameter {parameter} not supported for operation {op}")]
     ParameterUnwanted {
-        /// The aggregation.
         op: String,
-        /// The number.
         parameter: String,
     },
-    /// A number of series that is not a whole number above zero.
-    #[error("invalid parameter {0}: a whole number above zero is expected")]
+    /// A `k` parameter that is not a positive integer.
+    #[error("invalid parameter {0}: expected a positive integer")]
     ParameterRange(String),
-    /// A number beside an operator that works on sets of series.
+    /// A scalar operand of a set operator.
     #[error("unexpected literal for {side} leg of logical/set binary operation ({op})")]
     LiteralInSet {
-        /// Left or right.
         side: String,
-        /// The operator.
         op: String,
     },
-    /// A word after an operator that has no meaning there.
-    #[error("{word} is not allowed with {op:?}: it takes {allowed}")]
+    /// A modifier that the operator does not support.
+    #[error("{word} is not allowed with {op:?}: it requires {allowed}")]
     Modifier {
-        /// The word.
+        /// The modifier.
         word: String,
-        /// The operator.
         op: String,
-        /// Where the word may stand.
+        /// Describes what the modifier applies to.
         allowed: String,
     },
-    /// A label that two lists of one operator, or two assignments of one stage, name.
-    #[error("label {label:?} stands twice in {place}: one of them would be lost")]
+    /// A label that appears in two lists of one operator, or in two assignments of one stage.
+    #[error("label {label:?} appears twice in {place}: each label may be used only once")]
     LabelTwice {
-        /// The label.
         label: String,
-        /// Where.
+        /// The clause that contains the duplicate.
         place: String,
     },
-    /// A label that queries cannot write.
+    /// An assignment to a reserved label.
     #[error("{0} cannot be formatted")]
     ReservedLabel(String),
-    /// A regular expression that extracts nothing.
+    /// A `regexp` stage without a named capture.
     #[error("at least one named capture must be supplied, such as (?P<name>..)")]
     NoCapture,
-    /// A selector that would match streams without any of its labels.
+    /// A selector whose matchers all match the empty value.
     #[error(
         "queries require at least one regexp or equality matcher that does not have an empty-compatible value. \
          For instance, app=~\".*\" does not meet this requirement, but app=~\".+\" will"
     )]
     EmptySelector,
-    /// A regular expression that does not compile, or compiles to too much.
+    /// A regular expression that is invalid or exceeds the compiled size limit.
     #[error("error parsing regexp {pattern:?}: {why}")]
     Regex {
-        /// The expression.
         pattern: String,
-        /// What the compiler said.
         why: String,
     },
-    /// A text within a query that is not of the form that its stage reads.
+    /// An invalid stage argument, such as a template, JSON path or IP range.
     #[error("invalid {what} {text:?}: {why}")]
     Text {
-        /// What it should be.
+        /// The kind of argument.
         what: String,
-        /// The text.
         text: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// More of something than a query may hold.
+    /// The query exceeds a limit on the number of some element.
     #[error("too many {what}: at most {max} in one query")]
     TooMany {
-        /// What there is too much of.
+        /// The kind of element.
         what: String,
-        /// The bound.
         max: usize,
     },
-    /// The whole text is too long.
-    #[error("the query has {bytes} bytes, at most {max} are read")]
+    /// The query text is too long.
+    #[error("the query is {bytes} bytes long; the limit is {max}")]
     TooLong {
-        /// Its length.
         bytes: usize,
-        /// The bound.
         max: usize,
     },
 }
 
-/// A side of an operator.
+/// A side of a binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Side {
-    /// What stands before it.
     Left,
-    /// What stands after it.
     Right,
 }
 
@@ -155,65 +139,55 @@ impl std::fmt::Display for Side {
     }
 }
 
-/// Why a query has no answer.
+/// A query failure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum QueryError {
-    /// The text is not LogQL that this version runs.
+    /// The query is not valid LogQL, or not supported by this version.
     #[error("parse error at line {line}, col {column}: {cause}")]
     Parse {
-        /// Line, from 1.
+        /// The 1-based line.
         line: u32,
-        /// Column in characters, from 1.
+        /// The 1-based column, in characters.
         column: u32,
-        /// What is wrong there.
         cause: ParseCause,
     },
-    /// A parameter beside the query.
+    /// An invalid request parameter.
     #[error("invalid {name}: {value:?}; expected {expected}")]
     Parameter {
-        /// The parameter.
         name: String,
-        /// Its value.
         value: String,
-        /// What would have been understood.
         expected: String,
     },
-    /// A log query where only a metric query has a meaning.
+    /// A log query was sent as an instant query.
     #[error("log queries are not supported as an instant query type, please change your query to a range query type")]
     LogsAtInstant,
-    /// Start and step ask for too many points.
+    /// The time range and step give too many points.
     #[error(
-        "exceeded maximum resolution of {max} points per time series: {points} asked for. \
-         Try increasing the value of the step parameter"
+        "exceeded maximum resolution of {max} points per time series: {points} requested. Try increasing the value of the step \
+         parameter"
     )]
     TooManyPoints {
-        /// Points asked for.
         points: u64,
-        /// The bound.
         max: usize,
     },
-    /// The limit is above what one answer may hold.
+    /// The `limit` parameter is too high.
     #[error("max entries limit per query exceeded, limit > max_entries_limit ({limit} > {max})")]
     TooManyRecords {
-        /// The limit asked for.
         limit: u64,
-        /// The bound.
         max: usize,
     },
-    /// More series than one answer may hold.
+    /// The result has too many series.
     #[error(
         "maximum number of series ({max}) reached for a single query; consider reducing query cardinality by adding \
          more specific stream selectors, reducing the time range, or aggregating results with functions like sum"
     )]
     TooManySeries {
-        /// The bound.
         max: usize,
     },
-    /// A metric query meets a record that its pipeline could not process.
+    /// A metric query encountered a record with a pipeline error.
     #[error(
-        "pipeline error: '{error}' for series: '{series}'.\n\
-         Use a label filter to leave such records out, such as | __error__!=\"{error}\", or | __error__=\"\" for all \
-         errors; it stands after the stage that fails, also after unwrap"
+        "pipeline error: '{error}' for series: '{series}'.\nUse a label filter to skip such records, such as | \
+         __error__!=\"{error}\", or | __error__=\"\" for all errors; put it after the failing stage, which may be unwrap"
     )]
     Pipeline {
         /// The value of `__error__`.
@@ -221,152 +195,135 @@ pub enum QueryError {
         /// All labels of the record.
         series: String,
     },
-    /// An operator meets several series where one may be.
+    /// Vector matching found several series on a side that allows only one.
     #[error(
         "found duplicate series for the match group {group} on the {side} hand-side of the operation: \
          [{first}, {second}];many-to-many matching not allowed: matching labels must be unique on one side"
     )]
     ManyToMany {
-        /// The labels that all of them share.
+        /// The labels of the match group.
         group: String,
-        /// Where they are.
         side: Side,
-        /// One of them.
+        /// The labels of the first duplicate series.
         first: String,
-        /// Another.
+        /// The labels of the second duplicate series.
         second: String,
     },
-    /// Several series of the left side meet one of the right, and no `group_left` allows it.
+    /// Several left series match one right series, without `group_left`.
     #[error("multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)")]
     ManyToOne,
-    /// Series that `group_left` or `group_right` joins would have the same labels.
+    /// `group_left` or `group_right` would produce series with the same labels.
     #[error("multiple matches for labels: grouping labels must ensure unique matches")]
     GroupingNotUnique,
     /// Two series would have the same labels.
     #[error("vector cannot contain metrics with the same labelset: {labels}")]
     SameLabels {
-        /// Their labels.
         labels: String,
     },
-    /// More unwrapped numbers than a query may keep one by one.
+    /// The query must buffer too many individual samples.
     #[error(
-        "the query keeps more than {max} unwrapped numbers, as quantile_over_time and rate_counter do; narrow its time \
-         range, selector or window"
+        "the query buffers more than {max} unwrapped values for quantile_over_time or rate_counter; narrow its time range, selector \
+         or window"
     )]
     TooManyNumbers {
-        /// The bound.
         max: usize,
     },
-    /// The query would hold more memory than one query may.
+    /// The query exceeds the per-query memory limit.
     #[error("the query needs more than {max} bytes of memory; narrow its time range, selector or limit")]
     Memory {
-        /// The bound.
         max: usize,
     },
-    /// The part of the answer from one shard does not fit one message between nodes.
-    #[error("the answer of {shard} has {bytes} bytes, at most {max}; use a larger step or fewer series")]
+    /// A shard's partial result exceeds the maximum message size between nodes.
+    #[error("the result from {shard} is {bytes} bytes, over the limit of {max}; use a larger step or fewer series")]
     AnswerTooLarge {
-        /// The shard.
         shard: ShardId,
-        /// Its encoded size.
         bytes: usize,
-        /// The bound.
         max: usize,
     },
-    /// Stored records failed their checksum; another replica may have them whole.
+    /// Stored records failed checksum verification. Another replica may be intact.
     #[error("data_loss in {shard}{}: {what}", range.map_or_else(String::new, |range| format!(", {range}")))]
     Damaged {
-        /// The shard.
         shard: ShardId,
-        /// What cannot be read; none where nothing says so.
+        /// The unreadable records, if known.
         range: Option<LostRange>,
-        /// File and position, as storage said.
+        /// The storage error, with file and position.
         what: String,
     },
-    /// Records are asked for by an offset below which retention has removed all.
-    #[error("offset {offset} of {shard} was removed by retention; the first that is left is {first}")]
+    /// The requested offset was removed by retention.
+    #[error("offset {offset} of {shard} was removed by retention; the first available offset is {first}")]
     Removed {
-        /// The shard.
         shard: ShardId,
-        /// The offset asked for.
         offset: u64,
-        /// The first offset that is left.
+        /// The first available offset.
         first: u64,
     },
     /// Stored records could not be read.
     #[error("{shard} could not be read: {what}")]
     Storage {
-        /// The shard.
         shard: ShardId,
-        /// What storage said.
+        /// The storage error.
         what: String,
     },
-    /// Bytes from another node that are no request or partial answer of this version.
+    /// A request or partial result from another node could not be decoded.
     #[error("a node sent a {what} that this version cannot read (version byte {version:?}): {why}")]
     Codec {
-        /// Request or partial.
+        /// The kind of message.
         what: String,
-        /// Its first byte.
+        /// The message's version byte.
         version: Option<u8>,
-        /// What the decoder said.
+        /// The decoding error.
         why: String,
     },
-    /// A shard did not answer.
+    /// A shard could not be reached.
     #[error("{shard} is unavailable: {why}")]
     Unavailable {
-        /// The shard.
         shard: ShardId,
-        /// What was tried.
         why: String,
     },
-    /// The node runs and queues as many queries as it may.
-    #[error("too many queries: {running} run and {queued} wait on this node; send the query again later")]
+    /// The node's query queue is full.
+    #[error("too many queries: {running} running and {queued} queued on this node; retry later")]
     Busy {
-        /// Queries that run.
         running: usize,
-        /// Queries that wait.
         queued: usize,
     },
-    /// All queries of the node hold as much as they may, and this one is not the next to get more.
+    /// The query timed out waiting for other queries to release memory.
     #[error(
-        "the memory for queries is taken: this one holds {held} bytes and needs more while others hold theirs; narrow its \
-         time range, selector or limit, or send it again later"
+        "not enough query memory: this query holds {held} bytes and other queries hold the rest; narrow its time range, selector or \
+         limit, or retry later"
     )]
     NoRoom {
-        /// What the query holds.
+        /// The bytes reserved by this query.
         held: u64,
     },
-    /// The tenant has as many queries running as it may.
-    #[error("too many queries of this tenant run: at most {max} at once")]
+    /// The tenant has reached its limit of concurrent queries.
+    #[error("too many concurrent queries for this tenant: the limit is {max}")]
     TooManyQueries {
-        /// The bound.
         max: usize,
     },
-    /// The tenant has as many tails as it may.
-    #[error("too many tails are open: at most {max} of one tenant")]
+    /// The limit of open tails has been reached.
+    #[error("too many open tails: the limit per tenant is {max}")]
     TooManyTails {
-        /// The bound.
         max: usize,
     },
     /// The query ran out of time.
     #[error("the query did not finish within its deadline; narrow its time range or selector")]
     Deadline,
-    /// What ran the query has ended before it.
-    #[error("the query was cut off by a restart of what ran it; send it again")]
+    /// The actor or task running the query stopped.
+    #[error("the query was interrupted by an internal restart; retry it")]
     Cancelled,
 }
 
 impl QueryError {
-    /// What another node sent cannot be read as this version of it.
+    /// Converts an error from decoding a message from another node. `reads` is the version that this node supports.
     pub fn undecoded(what: &str, reads: u8, error: VersionedError) -> Self {
         let (version, why) = match error {
-            VersionedError::Version { found, .. } => (found, format!("this node reads version {reads}")),
+            VersionedError::Version { found, .. } => (found, format!("this node supports version {reads}")),
             VersionedError::Undecodable(source) => (Some(reads), source.to_string()),
         };
         Self::Codec { what: what.to_owned(), version, why }
     }
 
-    /// What the caller can do.
+    /// Returns the error class, which tells the caller whether to retry.
     pub fn class(&self) -> Class {
         match self {
             Self::Parse { .. }

@@ -1,9 +1,9 @@
-//! Sums, variances and extremes of numbers that are the same in whatever order, and by whatever split into parts, the
-//! numbers are taken: a sum is held exactly and rounded once.
+//! Order-independent floating-point sums, variances and extremes. Sums are kept exactly and rounded once, so results do not depend on the
+//! order of the inputs or on how they are split across shards.
 //!
-//! A sum is a list of numbers without common bits, as in J. R. Shewchuk, "Adaptive Precision Floating-Point Arithmetic
-//! and Fast Robust Geometric Predicates" (1997). All of them are scaled by 2^-64, so that no sum of fewer than 2^63
-//! numbers overflows before it is rounded; what of a number lies below 2^-1010 is lost. This file does not know series.
+//! A sum is a list of non-overlapping floats, as in J. R. Shewchuk, "Adaptive Precision Floating-Point Arithmetic and Fast Robust Geometric
+//! Predicates" (1997). Inputs are scaled by 2^-64, so a sum of fewer than 2^63 values cannot overflow before it is rounded. Bits below
+//! 2^-1010 are lost.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,13 +13,13 @@ const SCALE: f64 = 1.0 / 18_446_744_073_709_551_616.0;
 /// An exact sum.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Sum {
-    /// Scaled, without common bits, by ascending magnitude, none of them zero.
+    /// Scaled, non-overlapping, non-zero components in order of increasing magnitude.
     parts: Vec<f64>,
-    /// The sum of those numbers that are not finite; 0 where all are.
+    /// The sum of the non-finite inputs, or 0 if there were none.
     beyond: f64,
 }
 
-/// Two numbers as their rounded sum and what rounding left out.
+/// Returns the rounded sum and its rounding error.
 fn two_sum(a: f64, b: f64) -> (f64, f64) {
     let sum = a + b;
     let of_b = sum - a;
@@ -27,28 +27,25 @@ fn two_sum(a: f64, b: f64) -> (f64, f64) {
 }
 
 impl Sum {
-    /// Adds a number.
     pub fn add(&mut self, number: f64) {
         if number.is_finite() { self.grow(number * SCALE) } else { self.beyond += number }
     }
 
-    /// Adds what another sum holds.
     pub fn merge(&mut self, other: &Self) {
         other.parts.iter().for_each(|part| self.grow(*part));
         self.beyond += other.beyond;
     }
 
-    /// The sum, rounded to the nearest number, ties to even.
+    /// Returns the sum, rounded to nearest with ties to even.
     pub fn value(&self) -> f64 {
         if self.beyond == 0.0 { self.rounded() / SCALE } else { self.beyond }
     }
 
-    /// What it takes in memory beside itself.
     pub fn heap_bytes(&self) -> usize {
         self.parts.capacity() * size_of::<f64>()
     }
 
-    /// Adds the product of two scaled numbers; neither it nor its last bit leaves the range.
+    /// Adds the exact product of two scaled numbers. Neither the product nor its lowest bit may overflow or underflow.
     fn grow_product(&mut self, a: f64, b: f64) {
         let product = a * b;
         self.grow(a.mul_add(b, -product));
@@ -71,8 +68,7 @@ impl Sum {
         }
     }
 
-    /// The scaled sum of the parts, rounded once: where the first two parts leave a tie, the sign of what is below
-    /// decides it.
+    /// Returns the scaled sum, rounded once. If the largest components leave a tie, the sign of the next one breaks it.
     fn rounded(&self) -> f64 {
         let mut parts = self.parts.iter().rev().copied();
         let mut sum = parts.next().unwrap_or(0.0);
@@ -95,11 +91,10 @@ impl Sum {
     }
 }
 
-/// Between these magnitudes every product that a variance takes is exact.
+/// The range of magnitudes within which all products needed for a variance are exact.
 const SQUARED: (f64, f64) = (1e-100, 1e140);
 
-/// How many numbers there are, their sum, and the sum of their squares. Numbers nearer to zero than 1e-100 count as
-/// zero.
+/// The count, sum and sum of squares of a set of values. Magnitudes below 1e-100 count as zero.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Moments {
     count: u64,
@@ -108,7 +103,6 @@ pub struct Moments {
 }
 
 impl Moments {
-    /// Adds a number.
     pub fn add(&mut self, number: f64) {
         self.count += 1;
         if number.abs() <= SQUARED.1 {
@@ -120,14 +114,13 @@ impl Moments {
         }
     }
 
-    /// Adds what other moments hold.
     pub fn merge(&mut self, other: &Self) {
         self.count = self.count.saturating_add(other.count);
         self.sum.merge(&other.sum);
         self.squares.merge(&other.squares);
     }
 
-    /// The population variance; NaN of no number, and of one beyond 1e140 in magnitude.
+    /// Returns the population variance, or NaN if there are no values or a magnitude exceeds 1e140.
     pub fn variance(&self) -> f64 {
         if self.sum.beyond != 0.0 {
             return f64::NAN;
@@ -141,18 +134,17 @@ impl Moments {
         spread.rounded() / (count * count) / SCALE / SCALE
     }
 
-    /// What it takes in memory beside itself.
     pub fn heap_bytes(&self) -> usize {
         self.sum.heap_bytes() + self.squares.heap_bytes()
     }
 }
 
-/// The smaller number; NaN only of two.
+/// Returns the smaller value. The result is NaN only if both are NaN.
 pub fn least(a: f64, b: f64) -> f64 {
     if a.is_nan() || (!b.is_nan() && b.total_cmp(&a).is_lt()) { b } else { a }
 }
 
-/// The greater number; NaN only of two.
+/// Returns the larger value. The result is NaN only if both are NaN.
 pub fn most(a: f64, b: f64) -> f64 {
     if a.is_nan() || (!b.is_nan() && b.total_cmp(&a).is_gt()) { b } else { a }
 }
@@ -201,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variance_does_not_suffer_from_a_large_mean() {
+    fn variance_is_accurate_with_a_large_mean() {
         assert_eq!(moments(&[1e9 + 4.0, 1e9 + 7.0, 1e9 + 13.0, 1e9 + 16.0]).variance(), 22.5);
         assert_eq!(moments(&[2.0, 4.0, 4.0, 4.0, 5.0, 5.0, 7.0, 9.0]).variance(), 4.0);
         assert_eq!(moments(&[0.1]).variance(), 0.0);
@@ -210,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn an_extreme_is_nan_only_of_nan() {
+    fn min_and_max_ignore_nan() {
         assert_eq!((least(f64::NAN, 1.0), least(1.0, f64::NAN)), (1.0, 1.0));
         assert_eq!((most(f64::NAN, 1.0), most(1.0, f64::NAN)), (1.0, 1.0));
         assert!(least(f64::NAN, f64::NAN).is_nan() && most(f64::NAN, f64::NAN).is_nan());
@@ -227,7 +219,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_give_the_same_in_whatever_order_and_split(
+        fn results_do_not_depend_on_order_or_partitioning(
             numbers in prop::collection::vec(number(), 0..20),
             order in Just((0..20_usize).collect::<Vec<_>>()).prop_shuffle(),
             parts in prop::collection::vec(0_usize..4, 20),
@@ -248,7 +240,7 @@ mod tests {
         }
 
         #[test]
-        fn a_sum_of_whole_numbers_is_theirs(numbers in prop::collection::vec(any::<i32>(), 0..50)) {
+        fn a_sum_of_integers_is_exact(numbers in prop::collection::vec(any::<i32>(), 0..50)) {
             let whole: i64 = numbers.iter().map(|number| i64::from(*number)).sum();
             let floats: Vec<f64> = numbers.iter().map(|number| f64::from(*number)).collect();
             prop_assert_eq!(sum(&floats).value(), whole as f64);

@@ -1,5 +1,5 @@
-//! How an answer came about: what each shard considered, why it left some of that out, what it read, which replica
-//! answered for it, and how long every stage took. Times are measured by whoever has a clock, and only added up here.
+//! The `explain` section of a response: what each shard considered, skipped and read, which replica served it, and how long each stage
+//! took. The callers measure the times, and this module only sums them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,35 +11,31 @@ use super::partial::{Considered, Made, Seen, Weighed};
 use super::plan::{Query, ShardRequest, Want};
 use crate::id::{NodeId, ShardId};
 
-/// One part of an answer, as the shard that gave it says it came about.
+/// The statistics of one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPart {
-    /// Whose it is.
     pub shard: ShardId,
-    /// Its request, as a position among those of the query.
+    /// The index of the request among the query's shard requests.
     pub request: usize,
-    /// What was looked at.
     pub seen: Seen,
-    /// What was considered.
     pub weighed: Weighed,
-    /// Who looked, and how long that took.
     pub made: Made,
 }
 
-/// How a whole answer came about.
+/// The execution details of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explained {
     query: String,
-    /// What every shard was asked: the kind of request, and which records.
+    /// The kind and log expression of each shard request.
     requests: Vec<(&'static str, String)>,
     parts: Vec<ShardPart>,
 }
 
-/// What was considered and read, of any number of parts.
+/// Statistics summed over partial results.
 #[derive(Clone, Default)]
 struct Sum {
     parts: u64,
-    /// Whose replicas were read, and whether as leaders.
+    /// The nodes that were read, and whether each was read as the leader.
     replicas: BTreeSet<(Option<NodeId>, bool)>,
     seen: Seen,
     weighed: Weighed,
@@ -96,7 +92,7 @@ fn seconds(duration: Duration) -> Value {
     duration.as_secs_f64().into()
 }
 
-/// What a request wants, and of which records.
+/// Returns the kind and log expression of a request.
 fn wanted(request: &ShardRequest) -> (&'static str, String) {
     match &request.want {
         Want::Records(query) => ("records", query.logs.to_string()),
@@ -109,7 +105,6 @@ fn wanted(request: &ShardRequest) -> (&'static str, String) {
 }
 
 impl Explained {
-    /// Of the parts of a query's requests.
     pub(super) fn new(query: &Query, requests: &[ShardRequest], parts: Vec<ShardPart>) -> Self {
         let query = match query {
             Query::Logs(query) => query.logs.to_string(),
@@ -119,7 +114,7 @@ impl Explained {
         Self { query, requests: requests.iter().map(wanted).collect(), parts }
     }
 
-    /// As the answer shows it. All times are in seconds; those of a shard are of all its parts together.
+    /// Returns the `explain` JSON object. Times are in seconds, summed over each shard's partial results.
     pub(super) fn json(&self, took: Took) -> Value {
         let mut total = Sum::default();
         let mut shards: BTreeMap<(usize, ShardId), Sum> = BTreeMap::new();

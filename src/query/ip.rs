@@ -1,35 +1,33 @@
-//! `ip("..")`: an address, a network or a range of addresses, and whether a text holds one of its addresses.
+//! The `ip("..")` filter, which matches an address, a CIDR network or an address range.
 //!
-//! A line has no grammar, so an address in it is a longest run of the characters that addresses of the family are made
-//! of, without the dots and colons of the text around it. IPv4 and IPv6 addresses never meet each other.
+//! Lines are unstructured, so a candidate address is a maximal run of address characters, with surrounding dots and colons trimmed. IPv4
+//! and IPv6 addresses never match each other.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// No such address, network or range.
+/// An invalid `ip()` argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IpError {
-    /// Neither an address nor two of them with a `-` between, nor an address and a length of its prefix.
+    /// The argument is not an address, a range or a CIDR network.
     #[error("expected an address, a range such as 10.0.0.1-10.0.0.9 or a network such as 10.0.0.0/8")]
     Form,
     /// The prefix is longer than the address.
-    #[error("the length of the prefix is above {0}")]
+    #[error("the prefix length exceeds {0}")]
     Prefix(u8),
-    /// The ends of a range are of different families, or the wrong way round.
-    #[error("the first address of the range must be at most the last, and of the same family")]
+    /// The ends of a range are reversed or of different address families.
+    #[error("the range must be in ascending order and within one address family")]
     Order,
 }
 
-/// The addresses of one family from one to another, both included.
+/// An inclusive range of addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IpRange {
-    /// Of IPv4.
     V4(Ipv4Addr, Ipv4Addr),
-    /// Of IPv6.
     V6(Ipv6Addr, Ipv6Addr),
 }
 
 impl IpRange {
-    /// Reads `192.0.2.0`, `192.168.0.1-192.189.10.12`, `2001:db8::/32`; bits of a network below its prefix say nothing.
+    /// Parses `192.0.2.0`, `192.168.0.1-192.189.10.12` or `2001:db8::/32`. The host bits of a network are ignored.
     pub fn new(text: &str) -> Result<Self, IpError> {
         if let Some((address, length)) = text.split_once('/') {
             return network(address.parse().map_err(|_| IpError::Form)?, length);
@@ -43,12 +41,12 @@ impl IpRange {
         }
     }
 
-    /// Whether the value of a label holds one of the addresses; a port or a zone may stand beside it.
+    /// Returns true if a label value contains an address in the range. The address may have a port or zone.
     pub fn holds(&self, value: &str) -> bool {
         self.is_in_line(value.as_bytes())
     }
 
-    /// Whether a line holds one of the addresses.
+    /// Returns true if a line contains an address in the range.
     pub fn is_in_line(&self, line: &[u8]) -> bool {
         match self {
             Self::V4(first, last) => runs(line, is_v4).any(|run| {
@@ -89,13 +87,13 @@ fn is_v6(byte: u8) -> bool {
     byte.is_ascii_hexdigit() || byte == b':' || byte == b'.'
 }
 
-/// The longest runs of bytes that `wanted` takes, all of them ASCII.
+/// Returns the maximal runs of bytes accepted by `wanted`, which must accept only ASCII.
 fn runs(line: &[u8], wanted: fn(u8) -> bool) -> impl Iterator<Item = &str> {
     let runs = line.split(move |byte| !wanted(*byte)).filter(|run| !run.is_empty());
-    runs.map(|run| std::str::from_utf8(run).expect("only ASCII bytes are wanted"))
+    runs.map(|run| std::str::from_utf8(run).expect("runs contain only ASCII bytes"))
 }
 
-/// Without the dots around an address, and without a colon that is not half of a `::`.
+/// Trims surrounding dots, and a leading or trailing colon that is not part of `::`.
 fn lone(run: &str) -> &str {
     let run = run.trim_matches('.');
     let run = if run.starts_with("::") { run } else { run.strip_prefix(':').unwrap_or(run) };
@@ -113,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_lines_are_told_apart() {
+    fn matches_the_examples_from_the_loki_docs() {
         let lines = [
             "3.180.71.3 - - [17/May/2015:08:05:32 +0000] \"GET /downloads/product_1 HTTP/1.1\" 304 0 \"-\"",
             "80.91.33.133 - - [17/May/2015:08:05:14 +0000] \"GET /downloads/product_1 HTTP/1.1\" 304 0 \"-\"",
@@ -133,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_documented_form_is_read() {
+    fn parses_addresses_ranges_and_networks() {
         for (text, inside, outside) in [
             ("192.0.2.0", vec!["192.0.2.0"], vec!["192.0.2.1", "192.0.2", "", "x"]),
             ("::1", vec!["::1", "0:0:0:0:0:0:0:1", "[::1]:80"], vec!["::2", "127.0.0.1"]),
@@ -154,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_around_an_address_does_not_hide_it() {
+    fn finds_an_address_next_to_other_text() {
         for line in [
             "peer=10.1.2.3:80 ok",
             "from 10.1.2.3.",
@@ -176,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_refused() {
+    fn invalid_ranges_are_rejected() {
         for (text, want) in [
             ("", IpError::Form),
             ("x", IpError::Form),
@@ -211,7 +209,7 @@ mod tests {
         }
 
         #[test]
-        fn an_address_is_found_wherever_it_stands(bits in any::<u32>(), wide in any::<u128>(), length in 0_u32..=32) {
+        fn finds_any_address_in_a_line(bits in any::<u32>(), wide in any::<u128>(), length in 0_u32..=32) {
             let (narrow, wide) = (Ipv4Addr::from(bits), Ipv6Addr::from(wide));
             let line = format!("GET {narrow} [{wide}]:80");
             let other = Ipv4Addr::from(bits ^ 1);

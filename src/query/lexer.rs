@@ -1,21 +1,20 @@
-//! The text of a query to words with positions. What the words mean together is the parser's.
+//! The LogQL lexer, which splits a query into tokens with positions.
 
 use super::ast::{Size, Span};
 use super::error::{ParseCause, QueryError};
 use super::time;
 
-/// What a word is.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
     /// A name or keyword.
     Name(String),
-    /// A string, quotes and escapes resolved.
+    /// A string literal, unquoted and unescaped.
     Text(String),
     /// A finite number.
     Number(f64),
-    /// Nanoseconds, as `5m` or `1h30m`; a sign stands before it as a symbol.
+    /// A duration such as `5m` or `1h30m`, in nanoseconds. A sign is a separate token.
     Duration(i64),
-    /// Bytes, as `20KB` or `1.5MiB`.
+    /// A size such as `20KB` or `1.5MiB`, in bytes.
     Bytes(u64),
     /// `--strict` or `--keep-empty`.
     Flag(&'static str),
@@ -23,12 +22,12 @@ pub(super) enum Token {
     Symbol(&'static str),
     /// The end of the text.
     End,
-    /// What is no word. It ends the list, so that the parser refuses it unless it refuses something before it.
+    /// A lexical error. It is always the last token, so the parser reports any earlier error first.
     Wrong(ParseCause),
 }
 
 impl Token {
-    /// As an error message names it.
+    /// Describes the token for an error message.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Name(name) => format!("{name:?}"),
@@ -43,7 +42,7 @@ impl Token {
     }
 }
 
-/// A place in the text, both from 1; columns count characters.
+/// A 1-based position in the query. Columns count characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TextPosition {
     pub(super) line: u32,
@@ -51,19 +50,19 @@ pub(super) struct TextPosition {
 }
 
 impl TextPosition {
-    /// The error that this is refused for `cause`.
+    /// Returns a parse error at this position.
     pub(super) fn refuse(self, cause: ParseCause) -> QueryError {
         QueryError::Parse { line: self.line, column: self.column, cause }
     }
 }
 
-/// Longer ones before their own beginnings.
+/// Each symbol is listed before its prefixes, so that the longest match wins.
 const SYMBOLS: [&str; 27] = [
     "|=", "|~", "|>", "!=", "!~", "!>", "=~", "==", ">=", "<=", "{", "}", "(", ")", "[", "]", ",", "=", "|", "+", "-",
     "*", "/", "%", "^", "<", ">",
 ];
 const FLAGS: [&str; 2] = ["--strict", "--keep-empty"];
-/// Units of bytes that Loki documents for its literals, which do not ignore case.
+/// The size units that Loki documents for literals. They are case-sensitive.
 const SIZES: [(&str, u64); 12] = [
     ("B", 1),
     ("kB", 1_000),
@@ -78,7 +77,7 @@ const SIZES: [(&str, u64); 12] = [
     ("TiB", 1 << 40),
     ("PiB", 1 << 50),
 ];
-/// Digits of a fraction that a size is computed with.
+/// The maximum number of fractional digits used in a size.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 struct Lexer<'a> {
@@ -86,7 +85,7 @@ struct Lexer<'a> {
     place: TextPosition,
 }
 
-/// All words of a text, ended by `End` or by the first that is `Wrong`.
+/// Tokenizes a query. The last token is `End` or the first `Wrong`.
 pub(super) fn tokens(text: &str) -> Vec<(Token, TextPosition)> {
     let mut lexer = Lexer { rest: text, place: TextPosition { line: 1, column: 1 } };
     let mut found = Vec::new();
@@ -129,7 +128,7 @@ impl Lexer<'_> {
         taken
     }
 
-    /// Blanks, and comments from `#` to the end of the line.
+    /// Skips whitespace and `#` comments.
     fn skip_blank(&mut self) {
         loop {
             self.take_while(char::is_whitespace);
@@ -219,7 +218,7 @@ impl Lexer<'_> {
                 c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
-        // Lines and labels are UTF-8, so a string that is not could match nothing.
+        // Lines and labels are UTF-8, so a string that is not valid UTF-8 could never match.
         String::from_utf8(bytes).map(Token::Text).map_err(|_| ParseCause::Escape)
     }
 
@@ -260,7 +259,7 @@ impl Lexer<'_> {
     }
 }
 
-/// Whole bytes of a decimal number times its unit; what is below one byte is cut off.
+/// Multiplies a decimal number by `scale`, rounding down to whole bytes.
 fn size(number: &str, scale: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_durations_and_sizes_are_told_apart() {
+    fn distinguishes_numbers_durations_and_sizes() {
         let second = 1_000_000_000;
         for (text, token) in [
             ("5", Token::Number(5.0)),
@@ -310,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_have_the_escapes_of_go() {
+    fn strings_support_go_escapes() {
         let text = |text: &str| Token::Text(text.to_owned());
         assert_eq!(words(r#""a\"b\\\n\t\x41é\U0001F600\101""#)[0], text("a\"b\\\n\tA\u{e9}\u{1f600}A"));
         assert_eq!(words("`a\\n\"\nb`")[0], text("a\\n\"\nb"));
@@ -323,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn places_count_lines_and_characters() {
+    fn positions_count_lines_and_characters() {
         let place = |line, column| TextPosition { line, column };
         let found: Vec<TextPosition> = tokens("ä\u{301}").into_iter().map(|(_, place)| place).collect();
         assert_eq!(found, [place(1, 1)]);
@@ -333,7 +332,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_becomes_words_that_end(text in "\\PC{0,60}|[0-9a-zµ.+eBKi-]{0,20}") {
+        fn every_token_list_has_exactly_one_terminator(text in "\\PC{0,60}|[0-9a-zµ.+eBKi-]{0,20}") {
             let found = tokens(&text);
             let ends = |token: &Token| matches!(token, Token::End | Token::Wrong(_));
             prop_assert_eq!(found.iter().filter(|(token, _)| ends(token)).count(), 1);
@@ -341,7 +340,7 @@ mod tests {
         }
 
         #[test]
-        fn durations_and_sizes_read_back_as_they_are_written(nanoseconds in 0..i64::MAX, bytes in any::<u64>(), scale in 0_usize..12) {
+        fn durations_and_sizes_round_trip(nanoseconds in 0..i64::MAX, bytes in any::<u64>(), scale in 0_usize..12) {
             prop_assert_eq!(&words(&Span(nanoseconds).to_string())[0], &Token::Duration(nanoseconds));
             let bytes = bytes % 1_000 * SIZES[scale].1 + u64::from(scale == 3);
             prop_assert_eq!(&words(&Size(bytes).to_string())[0], &Token::Bytes(bytes));

@@ -1,8 +1,7 @@
-//! What the shards found becomes one answer, in whatever order it arrives.
+//! Merges the shards' partial results into one result, independent of arrival order.
 //!
-//! Records of all shards have one order: time, shard, offset. Counts and numbers of all shards merge per series before
-//! anything else is computed, so sums, averages and extremes are those of whole series. This file does not know how
-//! requests travel; where a shard's part was cut, [`Gather::add`] says how to go on.
+//! Records are ordered by timestamp, shard and offset. Counts and samples are merged per series before any expression is evaluated, so
+//! sums, averages and extremes cover whole series. If a partial result was truncated, [`Gather::add`] returns the follow-up request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,82 +18,76 @@ use crate::label::Labels;
 use crate::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
 use crate::retention::Hidden;
 
-/// A record of the answer.
+/// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnswerRecord {
-    /// Where it lives.
     pub shard: ShardId,
-    /// Its offset there.
     pub offset: u64,
-    /// Its time in nanoseconds since the Unix epoch.
+    /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Whose it is.
     pub tenant: std::sync::Arc<str>,
-    /// Its stream's labels, as the stages of the query left them.
+    /// The stream labels after the pipeline has run.
     pub labels: Labels,
-    /// Its line.
     pub line: String,
-    /// Its metadata, in the order it was sent.
+    /// Structured metadata, in the order it was sent.
     pub metadata: Pairs,
-    /// What stages found in it or set, sorted by name.
+    /// Labels extracted or set by the pipeline, sorted by name.
     pub parsed: Pairs,
 }
 
-/// What a query found.
+/// The data of a query result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Records, in the direction asked for.
+    /// Records, in the requested direction.
     Records(Vec<AnswerRecord>),
-    /// Series over a range, sorted by labels.
+    /// The series of a range query, sorted by labels.
     Matrix(Points, Vec<Series>),
-    /// Values at one time, sorted by labels or as `sort` says.
+    /// The values of an instant query, sorted by labels unless the query uses `sort`.
     Vector(i64, Vec<(Labels, f64)>),
-    /// One number at one time.
+    /// A timestamp and a scalar value.
     Scalar(i64, f64),
-    /// Names or values of labels, sorted.
+    /// Sorted label names or values.
     Texts(Vec<String>),
     /// Label sets, sorted.
     Series(Vec<Labels>),
-    /// What there is, rather than the records themselves.
+    /// The result of a stats, volume, detected fields or patterns query.
     Overview(Overviewed),
 }
 
-/// A whole answer.
+/// A complete query result with its statistics.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
-    /// What was found.
     pub outcome: Outcome,
-    /// What was looked at.
     pub seen: Seen,
-    /// How many parts of shards it is made of.
+    /// The number of partial results that were merged.
     pub parts: u64,
-    /// Shards that did not answer, with the reason; only where the caller allowed it.
+    /// The shards that could not be read, with reasons. Empty unless the caller allowed partial results.
     pub missing: Vec<(ShardId, String)>,
-    /// How it came about; only where that was asked for.
+    /// Execution details, if requested.
     pub explained: Option<Explained>,
 }
 
 type Counts = BTreeMap<Labels, Vec<(u32, u64)>>;
 
-/// What the shards found for one range expression.
+/// The merged results for one range aggregation.
 #[derive(Debug)]
 enum Ranged {
     Counts(Counts),
-    /// Of this kind.
+    /// Folds per series, all of the given kind.
     Folds(Keep, BTreeMap<Labels, Folds>),
 }
 
 #[derive(Debug)]
 enum State {
     Records(Vec<AnswerRecord>),
-    /// Per request.
+    /// One entry per shard request.
     Ranges(Vec<Ranged>),
     Texts(BTreeSet<String>),
     Series(BTreeSet<Labels>),
     Overview(Overseen),
 }
 
-/// Gathers the parts of one answer.
+/// Merges the partial results of one query.
 #[derive(Debug)]
 pub struct Gather {
     query: Query,
@@ -107,7 +100,7 @@ pub struct Gather {
     missing: Vec<(ShardId, String)>,
     explained: Option<Vec<ShardPart>>,
     bytes: usize,
-    /// Unwrapped numbers that are kept one by one.
+    /// The number of individually buffered samples.
     numbers: usize,
 }
 
@@ -115,7 +108,7 @@ fn labels(pairs: Pairs) -> Labels {
     Labels::new(pairs)
 }
 
-/// The records of one shard's part, as the answer has them.
+/// Converts a shard's records into result records.
 pub fn records(shard: ShardId, found: FoundRecords) -> Vec<AnswerRecord> {
     let streams: Vec<(std::sync::Arc<str>, Labels)> =
         found.streams.into_iter().map(|stream| (stream.tenant.into(), labels(stream.labels))).collect();
@@ -136,7 +129,7 @@ fn key(direction: Direction, record: &AnswerRecord) -> (i64, u32, u64) {
 }
 
 impl Gather {
-    /// Nothing gathered yet. Without a tenant the records of all are asked for.
+    /// Creates an empty merger. Without a tenant, the query reads all tenants.
     pub fn new<'a>(query: Query, tenant: impl Into<Option<&'a str>>) -> Self {
         let tenant = tenant.into();
         let state = match &query {
@@ -165,19 +158,19 @@ impl Gather {
         }
     }
 
-    /// The same, and the answer says how it came about, where `explain`.
+    /// Sets whether the result includes execution details.
     #[must_use]
     pub fn explaining(self, explain: bool) -> Self {
         Self { explained: explain.then(Vec::new), ..self }
     }
 
-    /// The same, without what is hidden. It is decided once for an answer, so that each part of it has the same bound.
+    /// Sets the records to exclude. They are fixed once per query, so that all shards use the same retention cutoff.
     #[must_use]
     pub fn hiding(self, hidden: Vec<Hidden>) -> Self {
         Self { hidden, ..self }
     }
 
-    /// The same, with the label `__tenant_id__` on every stream if `tenant_label` is set.
+    /// Sets whether every stream gets the label `__tenant_id__`.
     #[must_use]
     pub fn labeling_tenants(self, tenant_label: bool) -> Self {
         Self { tenant_label, ..self }
@@ -187,17 +180,17 @@ impl Gather {
         ShardRequest { tenant: self.tenant.clone(), want, hidden: self.hidden.clone(), tenant_label: self.tenant_label }
     }
 
-    /// What to ask of every shard.
+    /// Returns the requests to send to every shard.
     pub fn requests(&self) -> Vec<ShardRequest> {
         self.query.requests(self.tenant.as_deref()).into_iter().map(|request| self.request(request.want)).collect()
     }
 
-    /// Takes one shard's part of the request at this position of [`Gather::requests`]. Where the part was cut and the
-    /// rest may belong into the answer, this is what to ask the same shard next.
+    /// Adds a shard's partial result for the request at index `request` in [`Gather::requests`]. If it was truncated and the rest could
+    /// affect the result, returns the follow-up request for the same shard.
     ///
     /// # Errors
-    /// `QueryError::Memory` and `QueryError::TooManyNumbers` past the bounds of one query; `QueryError::Codec` where the
-    /// part is not of this request.
+    /// `QueryError::Memory` or `QueryError::TooManyNumbers` if a per-query limit is exceeded. `QueryError::Codec` if the partial result
+    /// does not match the request.
     pub fn add(&mut self, request: usize, partial: Partial) -> Result<Option<ShardRequest>, QueryError> {
         let Partial { shard, seen, weighed, made, found, .. } = partial;
         self.seen.add(&seen);
@@ -215,7 +208,7 @@ impl Gather {
             }
             (State::Ranges(ranges), found @ (Found::Counts(_) | Found::Folds(_))) => {
                 let Query::Metric(query) = &self.query else { unreachable!("ranges are gathered for metric queries") };
-                let held = ranges.get_mut(request).ok_or_else(|| mismatch("a request that was not made"))?;
+                let held = ranges.get_mut(request).ok_or_else(|| mismatch("has an unknown request index"))?;
                 let (bytes, numbers) = held.add(found, query.points.count)?;
                 self.bytes += bytes;
                 self.numbers += numbers;
@@ -229,10 +222,10 @@ impl Gather {
                 held.extend(found.into_iter().map(labels));
             }
             (State::Overview(held), found) => {
-                self.bytes = held.add(found).ok_or_else(|| mismatch("another kind of request"))?;
+                self.bytes = held.add(found).ok_or_else(|| mismatch("has the wrong result type"))?;
             }
             (State::Records(_) | State::Ranges(_) | State::Texts(_) | State::Series(_), _) => {
-                return Err(mismatch("another kind of request"));
+                return Err(mismatch("has the wrong result type"));
             }
         }
         if self.numbers > QUERY_NUMBERS_MAX {
@@ -244,21 +237,20 @@ impl Gather {
         Ok(next.map(|query| self.request(Want::Records(query))))
     }
 
-    /// What is held of the answer, in bytes.
+    /// Returns the memory used by the merged results, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Goes on without a shard: the caller allowed a partial answer.
+    /// Records a missing shard, if the caller allows partial results.
     pub fn miss(&mut self, shard: ShardId, why: String) {
         self.missing.push((shard, why));
     }
 
-    /// The answer of what was gathered.
+    /// Computes the final result.
     ///
     /// # Errors
-    /// `QueryError::TooManySeries` past the bound of one answer, `QueryError::Memory` past that of one query; where an
-    /// operator cannot match series.
+    /// `QueryError::TooManySeries` or `QueryError::Memory` if a limit is exceeded, or an error from vector matching.
     pub fn finish(mut self) -> Result<Answer, QueryError> {
         let parts = self.explained.take();
         let explained = parts.map(|parts| Explained::new(&self.query, &self.requests(), parts));
@@ -279,14 +271,14 @@ impl Gather {
 }
 
 fn mismatch(why: &str) -> QueryError {
-    QueryError::Codec { what: "partial answer".to_owned(), version: None, why: format!("it answers {why}") }
+    QueryError::Codec { what: "partial result".to_owned(), version: None, why: format!("it {why}") }
 }
 
 pub(super) fn record_bytes(record: &AnswerRecord) -> usize {
     record.line.len() + pairs_bytes(&record.metadata) + pairs_bytes(&record.parsed) + ITEM_BYTES
 }
 
-/// Adds a shard's records; answers where to go on if more of them may belong.
+/// Adds a shard's records. Returns the position to continue after, if its remaining records could be within the limit.
 fn add_records(
     held: &mut Vec<AnswerRecord>,
     shard: ShardId,
@@ -302,7 +294,7 @@ fn add_records(
     if complete {
         return Ok(None);
     }
-    let (last, after) = last.ok_or_else(|| mismatch("with a part that was cut before its first record"))?;
+    let (last, after) = last.ok_or_else(|| mismatch("was truncated before its first record"))?;
     let full = held.len() == query.limit as usize;
     let beyond = held.last().is_none_or(|end| last >= key(query.direction, end));
     Ok((!full || !beyond).then_some(after))
@@ -344,13 +336,13 @@ impl Ranged {
         }
     }
 
-    /// Adds what a shard found; answers what it takes in memory, and how many of its numbers are kept one by one.
+    /// Adds a shard's results. Returns their size in bytes and their number of individually buffered samples.
     fn add(&mut self, found: Found, points: u32) -> Result<(usize, usize), QueryError> {
         match (self, found) {
             (Self::Counts(held), Found::Counts(found)) => {
                 let bytes = found.iter().map(|series| series.points.len() * 16 + ITEM_BYTES).sum();
                 if found.iter().flat_map(|series| &series.points).any(|(point, _)| *point >= points) {
-                    return Err(mismatch("points that were not asked for"));
+                    return Err(mismatch("has points outside the requested range"));
                 }
                 found.into_iter().for_each(|series| add_counts(held, series));
                 Ok((bytes, 0))
@@ -358,7 +350,7 @@ impl Ranged {
             (Self::Folds(keep, held), Found::Folds(found)) => {
                 let folds = found.iter().flat_map(|series| &series.folds);
                 if folds.clone().any(|((first, past), fold)| first >= past || *past > points || fold.keep() != *keep) {
-                    return Err(mismatch("points or an aggregation that were not asked for"));
+                    return Err(mismatch("has points or an aggregation that were not requested"));
                 }
                 let folds = folds.map(|(_, fold)| fold);
                 let bytes = folds.clone().map(|fold| fold.bytes()).sum::<usize>() + found.len() * ITEM_BYTES;
@@ -366,11 +358,11 @@ impl Ranged {
                 found.into_iter().for_each(|series| add_folds(held, series));
                 Ok((bytes, numbers))
             }
-            (Self::Counts(_) | Self::Folds(..), _) => Err(mismatch("another kind of request")),
+            (Self::Counts(_) | Self::Folds(..), _) => Err(mismatch("has the wrong result type")),
         }
     }
 
-    /// The series of the range expression; `left` are the bytes that they may take.
+    /// Computes the series of the range aggregation and subtracts their size from the memory allowance `left`.
     fn series(self, range: &RangeExpr, points: Points, left: &mut usize) -> Result<Vec<Series>, QueryError> {
         let windows = Windows { op: range.op, parameter: range.parameter, window: range.window, points };
         if range.op == RangeOp::AbsentOverTime {
@@ -411,7 +403,7 @@ fn add_folds(held: &mut BTreeMap<Labels, Folds>, series: FoldSeries) {
     }
 }
 
-/// The labels of what is absent: those whose one matcher says what they are.
+/// Returns the labels for `absent_over_time`: those whose only matcher is an equality.
 fn equal_labels(range: &RangeExpr) -> Labels {
     let matchers = &range.logs.matchers;
     let alone = |name: &str| matchers.iter().filter(|matcher| matcher.name == name).count() == 1;
@@ -473,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_kept_one_by_one_are_bounded() {
+    fn buffered_samples_are_limited() {
         let mut quantile = gather(RangeOp::QuantileOverTime);
         let half = || folds(vec![((0, 1), Fold::Values(vec![0.0; QUERY_NUMBERS_MAX / 2 + 1]))]);
         assert!(quantile.add(0, part(0, half())).is_ok());
@@ -487,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_was_not_asked_for_is_refused() {
+    fn a_partial_result_that_does_not_match_the_request_is_rejected() {
         for found in [
             Found::Counts(Vec::new()),
             folds(vec![((0, 1), Fold::Presence)]),
@@ -501,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_absent_has_the_labels_that_one_matcher_fixes() {
+    fn absent_over_time_takes_its_labels_from_unique_equality_matchers() {
         let matcher = |name: &str, op, value: &str| Matcher { name: name.into(), op, value: value.into() };
         let mut range = RangeExpr::new(RangeOp::AbsentOverTime, LogExpr::default(), 10);
         range.logs.matchers = vec![

@@ -1,7 +1,7 @@
-//! Finding records again: LogQL text to a tree, a tree to a plan, a plan to one request per shard, a scan of each
-//! shard's head and segments in steps, and the merge of what the shards found into the answer a client sees.
+//! The LogQL query engine. A query is parsed into a syntax tree and planned as requests to every shard. Each shard scans its head and
+//! segments incrementally, and the partial results are merged into the response.
 //!
-//! This room does not know where shards live, what time it is, or how requests travel.
+//! This module is independent of shard placement, clocks and networking.
 
 pub mod answer;
 pub mod ast;

@@ -1,4 +1,4 @@
-//! What one shard found: plain data that travels to the node that merges.
+//! Partial results: the data that one shard returns to the node that merges a query.
 
 use std::collections::BTreeSet;
 
@@ -12,122 +12,114 @@ use crate::id::{NodeId, ShardId};
 use crate::label::Labels;
 use crate::limits::PARTIAL_BYTES_MAX;
 
-/// Labels between nodes: name and value, sorted by name.
+/// Name-value pairs as sent between nodes. Labels are sorted by name.
 pub type Pairs = Vec<(String, String)>;
 
-/// What a record or series takes in memory beside its texts, generously.
+/// A conservative estimate of the memory used by a record or series, excluding its strings.
 pub(super) const ITEM_BYTES: usize = 128;
 
-/// What pairs take in memory.
+/// Estimates the memory used by `pairs`.
 pub(super) fn pairs_bytes(pairs: &Pairs) -> usize {
     pairs.iter().map(|(name, value)| name.len() + value.len() + 48).sum()
 }
 
-/// Labels as they travel.
 pub(super) fn pairs(labels: &Labels) -> Pairs {
     labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// A record that passed.
+/// A record that matched the query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundRecord {
-    /// Its stream, as a position in the list beside.
+    /// An index into [`FoundRecords::streams`].
     pub stream: u32,
-    /// Its offset.
     pub offset: u64,
-    /// Its time in nanoseconds since the Unix epoch.
+    /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Its line.
     pub line: String,
-    /// Its metadata, in the order it was sent.
+    /// Structured metadata, in the order it was sent.
     pub metadata: Pairs,
-    /// What stages found in it or set, sorted by name.
+    /// Labels extracted or set by the pipeline, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parsed: Pairs,
 }
 
-/// A stream of found records, as the stages of the query left it.
+/// The stream of a matching record, with its labels after the pipeline has run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundStream {
-    /// Whose it is.
     pub tenant: String,
-    /// Its labels.
     pub labels: Pairs,
 }
 
-/// Records with the streams they belong to.
+/// Matching records and their streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundRecords {
-    /// Each once.
+    /// The distinct streams.
     pub streams: Vec<FoundStream>,
-    /// In the order that was asked for.
+    /// The records, in the requested order.
     pub records: Vec<FoundRecord>,
-    /// Whether the shard holds no further record that passes, limit aside; where it does, go on after the last one.
+    /// False if the result was truncated before reaching the limit. The caller then continues after the last record.
     pub complete: bool,
-    /// For records by offset: where to go on. Every record before it that passes was found.
+    /// For reads by offset, the offset to continue from. All matching records before it are included.
     pub next: u64,
 }
 
 /// One series of counts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountSeries {
-    /// What tells it apart.
     pub labels: Pairs,
-    /// Point and count, ascending; points without a record are left out, those of empty lines are not.
+    /// Point indexes and counts, in ascending order. Points with no records are omitted, but a byte count of 0 from empty lines is kept.
     pub points: Vec<(u32, u64)>,
 }
 
-/// One series of unwrapped numbers.
+/// One series of unwrapped values.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FoldSeries {
-    /// What tells it apart.
     pub labels: Pairs,
-    /// What is kept of the numbers of each run of points, ascending.
+    /// The partial aggregate for each range of points, in ascending order.
     pub folds: Vec<(Run, Fold)>,
 }
 
-/// What was found.
+/// The data of a partial result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Found {
-    /// Records.
     Records(FoundRecords),
     /// Counts per series, sorted by labels.
     Counts(Vec<CountSeries>),
-    /// Folded numbers per series, sorted by labels.
+    /// Partial aggregates per series, sorted by labels.
     Folds(Vec<FoldSeries>),
-    /// Names or values.
+    /// Label names or values.
     Texts(BTreeSet<String>),
     /// Label sets.
     Series(BTreeSet<Pairs>),
-    /// What there is, rather than the records themselves.
+    /// The result of a volume, fields or patterns request.
     Overview(OverviewFound),
 }
 
-/// What a shard looked at.
+/// Statistics on the data that a scan read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// Records whose time and stream fitted.
+    /// Records that matched the time range and stream selector.
     pub records: u64,
-    /// Raw bytes of the blocks they are in.
+    /// The uncompressed size of the blocks that contain those records.
     pub bytes: u64,
     /// Blocks and batches that were read.
     pub chunks: u64,
-    /// Of the records those that were in no segment.
+    /// The part of `records` that was in the head.
     pub head_records: u64,
-    /// Of the raw bytes those that were in no segment.
+    /// The part of `bytes` that was in the head.
     pub head_bytes: u64,
-    /// Of what was read those batches that were in no segment.
+    /// The part of `chunks` that was in the head.
     pub head_chunks: u64,
-    /// Blocks whose time and streams fitted, read or not.
+    /// Blocks that matched the time range and stream selector, whether or not they were read.
     pub blocks_matched: u64,
-    /// Batches in no segment whose time and streams fitted, read or not.
+    /// Like `blocks_matched`, for batches in the head.
     pub batches_matched: u64,
-    /// Bytes of the blocks that were read, as they are on the disk.
+    /// The on-disk size of the blocks that were read.
     pub compressed: u64,
 }
 
 impl Seen {
-    /// Adds what another shard looked at, as far as numbers go: another node may say anything.
+    /// Adds another shard's statistics.
     pub fn add(&mut self, more: &Self) {
         add_up([
             (&mut self.records, more.records),
@@ -143,27 +135,27 @@ impl Seen {
     }
 }
 
-/// Adds to each sum what another node said, as far as numbers go.
+/// Adds each value to its sum. Saturates, because values from other nodes are untrusted.
 fn add_up<const N: usize>(sums: [(&mut u64, u64); N]) {
     for (sum, more) in sums {
         *sum = sum.saturating_add(more);
     }
 }
 
-/// How many of a kind were considered, and why some of them were not read. Each is counted for one reason at most.
+/// Counts the segments, blocks or batches that a scan considered, and those it skipped by reason. Each is counted under at most one reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Considered {
-    /// All of them.
+    /// The total number considered.
     pub all: u64,
-    /// Those outside of the range of time, or of offsets.
+    /// Skipped as outside the time or offset range.
     pub out_of_range: u64,
-    /// Those in the range that hold none of the streams.
+    /// Skipped as containing no matching stream.
     pub of_other_streams: u64,
-    /// Those whose records a retention rule hides.
+    /// Skipped as hidden by a retention rule.
     pub hidden: u64,
-    /// Those that could only hold records past the limit.
+    /// Skipped as containing only records past the limit.
     pub beyond_limit: u64,
-    /// Those without an id that every line must hold.
+    /// Skipped as lacking an id that the line filters require.
     pub without_ids: u64,
 }
 
@@ -180,20 +172,17 @@ impl Considered {
     }
 }
 
-/// What a shard considered. A segment is skipped where all its blocks are: as one that retention hides if any of them is,
-/// else as one of other streams if any of them is.
+/// Pruning statistics of a scan. A segment counts as skipped if all of its blocks are. Its reason is `hidden` if that applies to any block,
+/// and otherwise `of_other_streams` if that applies to any block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Weighed {
-    /// Segments.
     pub segments: Considered,
-    /// Their blocks.
     pub blocks: Considered,
-    /// Batches in no segment.
+    /// Batches in the head.
     pub batches: Considered,
 }
 
 impl Weighed {
-    /// Adds what another shard considered.
     pub fn add(&mut self, more: &Self) {
         self.segments.add(&more.segments);
         self.blocks.add(&more.blocks);
@@ -201,25 +190,25 @@ impl Weighed {
     }
 }
 
-/// Who made a part and how long it took, in microseconds. A scan, which has no clock, leaves it at nothing.
+/// The replica that produced a partial result, and its timings in microseconds. The scan has no clock, so its caller fills this in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// The node whose replica was read.
     pub node: Option<NodeId>,
-    /// Whether it was read as the leader it is.
+    /// Whether the replica was read as the leader.
     pub leads: bool,
-    /// From asking for the part to having it, as who asked saw it.
+    /// The round-trip time, as measured by the querier.
     pub asked: u64,
-    /// Until the replica could say what it holds.
+    /// The time spent getting a read view from the replica.
     pub view: u64,
-    /// Waiting for a worker.
+    /// The time spent waiting for a worker thread.
     pub waited: u64,
-    /// At work.
+    /// The time spent scanning.
     pub scanned: u64,
 }
 
 impl Made {
-    /// Adds the times of another part.
+    /// Adds the timings of another partial result.
     pub fn add_times(&mut self, more: &Self) {
         add_up([
             (&mut self.asked, more.asked),
@@ -230,25 +219,20 @@ impl Made {
     }
 }
 
-/// The answer of one shard.
+/// One shard's partial result.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Partial {
-    /// Who answers.
     pub shard: ShardId,
-    /// The first offset the shard had not given out: every record below was looked at.
+    /// The shard's end offset (exclusive). The scan covered all records before it.
     pub end: u64,
-    /// What was looked at.
     pub seen: Seen,
-    /// What was considered.
     pub weighed: Weighed,
-    /// Who looked.
     pub made: Made,
-    /// What was found.
     pub found: Found,
 }
 
 impl Partial {
-    /// What it takes in memory, about.
+    /// Estimates the memory used by the result.
     pub fn bytes(&self) -> usize {
         let set = |pairs: &Pairs| pairs_bytes(pairs) + ITEM_BYTES;
         match &self.found {
@@ -267,15 +251,15 @@ impl Partial {
             }
             Found::Texts(texts) => texts.iter().map(|text| text.len() + ITEM_BYTES).sum(),
             Found::Series(sets) => sets.iter().map(set).sum(),
-            // Its bounds are small, and its parts many: it takes about as much as it does between nodes.
+            // An overview is small and has many parts, so use its encoded size as the estimate.
             Found::Overview(found) => encode(found).len(),
         }
     }
 
-    /// Its bytes between nodes; `QueryError::AnswerTooLarge` where they do not fit one message.
+    /// Encodes the result for another node. Fails with `QueryError::AnswerTooLarge` if it exceeds the message size limit.
     pub fn encode(&self) -> Result<Vec<u8>, QueryError> {
         let mut bytes = encode(self);
-        // It grew by doubling, and waits until it is sent.
+        // Release the spare capacity, because the buffer may be queued for a while.
         bytes.shrink_to_fit();
         if bytes.len() > PARTIAL_BYTES_MAX {
             return Err(QueryError::AnswerTooLarge { shard: self.shard, bytes: bytes.len(), max: PARTIAL_BYTES_MAX });
@@ -283,14 +267,14 @@ impl Partial {
         Ok(bytes)
     }
 
-    /// Reads what another node encoded; `QueryError::Codec` where the bytes are no partial answer of this version.
+    /// Decodes a result from another node. Fails with `QueryError::Codec` if it is invalid or has another version.
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
-        let partial: Self = decode("partial answer", bytes)?;
+        let partial: Self = decode("partial result", bytes)?;
         if let Found::Records(found) = &partial.found
             && found.records.iter().any(|record| record.stream as usize >= found.streams.len())
         {
-            let why = "a record of no stream".to_owned();
-            return Err(QueryError::Codec { what: "partial answer".to_owned(), version: bytes.first().copied(), why });
+            let why = "a record has an invalid stream index".to_owned();
+            return Err(QueryError::Codec { what: "partial result".to_owned(), version: bytes.first().copied(), why });
         }
         Ok(partial)
     }
@@ -301,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_shards_say_they_looked_at_adds_up_to_a_number() {
+    fn adding_statistics_saturates() {
         let absurd = Seen { records: u64::MAX, compressed: u64::MAX - 1, ..Seen::default() };
         let mut seen = Seen { bytes: 3, ..absurd };
         seen.add(&Seen { bytes: 4, ..absurd });

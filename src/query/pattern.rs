@@ -1,5 +1,5 @@
-//! Matchers and line filters made ready to run. Regular expressions are those of RE2, run in time linear in the text,
-//! and are refused when they compile to more than a bound.
+//! Compiled label matchers and line filters. Regular expressions use RE2 syntax, run in linear time, and are rejected if their compiled
+//! size exceeds a limit.
 
 use memchr::memmem;
 use regex_automata::meta::Regex;
@@ -25,7 +25,7 @@ fn refuse(pattern: &str, why: impl ToString) -> QueryError {
     TextPosition { line: 1, column: 1 }.refuse(cause)
 }
 
-/// A text that is not what its filter or stage takes.
+/// Returns a parse error for an invalid filter or stage argument.
 pub(super) fn refuse_text(what: &str, text: &str, why: impl ToString) -> QueryError {
     let cause = ParseCause::Text { what: what.to_owned(), text: text.to_owned(), why: why.to_string() };
     TextPosition { line: 1, column: 1 }.refuse(cause)
@@ -34,7 +34,7 @@ pub(super) fn refuse_text(what: &str, text: &str, why: impl ToString) -> QueryEr
 fn hir(pattern: &str, syntax: syntax::Config) -> Result<Hir, QueryError> {
     let rewritten = re2::rewritten(pattern);
     syntax::parse_with(&rewritten, &syntax.nest_limit(REGEX_NEST_MAX)).map_err(|error| {
-        // Without the place, which is one in what was rewritten.
+        // Omit the position, because it refers to the rewritten pattern.
         if let regex_syntax::Error::Parse(error) = &error {
             refuse(pattern, error.kind())
         } else if let regex_syntax::Error::Translate(error) = &error {
@@ -46,7 +46,7 @@ fn hir(pattern: &str, syntax: syntax::Config) -> Result<Hir, QueryError> {
 }
 
 fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
-    // Each shard compiles for itself. A full automaton takes longer to build than the lazy one loses.
+    // Every shard compiles its own copy, and building a full DFA costs more than it saves over the lazy DFA.
     let config = Regex::config()
         .dfa(false)
         .nfa_size_limit(Some(REGEX_BYTES_MAX))
@@ -55,12 +55,12 @@ fn compile(pattern: &str, hir: &Hir) -> Result<Regex, QueryError> {
     Regex::builder().configure(config).build_from_hir(hir).map_err(|error| refuse(pattern, error))
 }
 
-/// A regular expression for lines: it may match anywhere.
+/// Compiles an unanchored regular expression for lines.
 pub(super) fn line_regex(pattern: &str) -> Result<Regex, QueryError> {
     compile(pattern, &hir(pattern, syntax::Config::new())?)
 }
 
-/// A regular expression for values of labels, as in Prometheus: the whole value must match, and `.` is any character.
+/// Compiles a regular expression for label values. As in Prometheus, it is fully anchored and `.` matches newlines.
 pub(super) fn value_regex(pattern: &str) -> Result<Regex, QueryError> {
     let inner = hir(pattern, syntax::Config::new().dot_matches_new_line(true))?;
     compile(pattern, &Hir::concat(vec![Hir::look(Look::Start), inner, Hir::look(Look::End)]))
@@ -68,14 +68,14 @@ pub(super) fn value_regex(pattern: &str) -> Result<Regex, QueryError> {
 
 #[derive(Clone, Debug)]
 enum Value {
-    /// It is one of these.
+    /// Matches any of these strings exactly.
     Texts(Vec<String>),
-    /// It is any but the empty one.
+    /// Matches any non-empty value.
     Some,
     Regex(Regex),
 }
 
-/// What a value must be for an expression that compiles slower than it is compared: `a|b`, `.+`.
+/// Avoids compiling simple expressions such as `a|b` and `.+`, for which a direct comparison is cheaper.
 fn simple(pattern: &str) -> Option<Value> {
     let is_text = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_- /:,".contains(&byte));
     match pattern {
@@ -84,17 +84,17 @@ fn simple(pattern: &str) -> Option<Value> {
     }
 }
 
-/// One matcher, ready to run.
+/// A compiled label matcher.
 #[derive(Clone, Debug)]
 pub struct LabelPattern {
     name: String,
     value: Value,
-    /// Whether a match lets the stream pass.
+    /// False for `!=` and `!~`.
     positive: bool,
 }
 
 impl LabelPattern {
-    /// Compiles a matcher; a parse error where its regular expression is refused.
+    /// Compiles a matcher. Returns a parse error if its regular expression is invalid.
     pub fn new(matcher: &Matcher) -> Result<Self, QueryError> {
         let regex = matches!(matcher.op, MatchOp::Matches | MatchOp::NotMatches);
         let value = match (regex, simple(&matcher.value)) {
@@ -106,7 +106,7 @@ impl LabelPattern {
         Ok(Self { name: matcher.name.clone(), value, positive })
     }
 
-    /// Whether a value passes; an absent label has the empty one.
+    /// Returns true if the value matches. Pass the empty string for a missing label.
     pub fn matches(&self, value: &str) -> bool {
         let found = match &self.value {
             Value::Texts(texts) => texts.iter().any(|text| text == value),
@@ -117,31 +117,30 @@ impl LabelPattern {
     }
 }
 
-/// The matchers of a selector, ready to run.
+/// A compiled stream selector.
 #[derive(Clone, Debug, Default)]
 pub struct StreamPattern(Vec<LabelPattern>);
 
 impl StreamPattern {
-    /// Compiles them all.
     pub fn new(matchers: &[Matcher]) -> Result<Self, QueryError> {
         matchers.iter().map(LabelPattern::new).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Whether a stream passes every matcher.
+    /// Returns true if the labels satisfy every matcher.
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0.iter().all(|pattern| pattern.matches(labels.get(&pattern.name).unwrap_or("")))
     }
 }
 
-/// Bytes from which on a literal of an expression is worth a search of its own.
+/// The minimum length in bytes for a regex literal to be used as a prefilter.
 const LITERAL_LEAST: usize = 3;
 
-/// Texts of which a line is to hold one, all of a filter together.
+/// A line filter that searches for any of several substrings.
 #[derive(Clone, Debug)]
 struct Texts {
-    /// `None`: one of them is empty, and in every line.
+    /// `None` if one of the substrings is empty and so matches every line.
     sought: Option<Box<Sought>>,
-    /// Whether those that hold one pass.
+    /// Whether matching lines are kept or dropped.
     positive: bool,
 }
 
@@ -154,7 +153,7 @@ impl Texts {
         self.sought.as_ref().is_none_or(|sought| sought.is_in(line))
     }
 
-    /// The one text that every passing line holds.
+    /// Returns the substring that every passing line contains, if the filter is positive and has only one.
     fn required(&self) -> Option<&memmem::Finder<'static>> {
         self.sought.as_ref().filter(|_| self.positive).and_then(|sought| sought.alone())
     }
@@ -196,7 +195,7 @@ impl Judge for Texts {
 
 #[derive(Clone, Debug)]
 enum Needle {
-    /// With texts that every match holds, and the bytes of the longest match where it is bounded.
+    /// A regex, the literals that every match contains, and the maximum match length in bytes, if bounded.
     Regex(Regex, Vec<Vec<u8>>, Option<usize>),
     Pattern(Capture),
     Ip(IpRange),
@@ -212,7 +211,7 @@ impl Needle {
     }
 }
 
-/// What one alternative of a filter looks for.
+/// One compiled `or` alternative of a line filter.
 enum Alternative {
     Texts(Vec<Vec<u8>>),
     Needle(Needle),
@@ -225,9 +224,9 @@ impl Alternative {
                 Self::Texts(vec![text.as_bytes().to_vec()])
             }
             (FilterOp::Matches | FilterOp::NotMatches, Wanted::Text(text)) => {
-                // In lines, unlike in labels, `.` ends at a line break.
+                // In lines, unlike in label values, `.` does not match a newline.
                 let hir = hir(text, syntax::Config::new())?;
-                // An expression that is nothing but texts is found faster as such.
+                // If the regex matches only a few fixed strings, a substring search is faster.
                 match texts(&hir) {
                     Some(texts) => Self::Texts(texts),
                     None => {
@@ -244,20 +243,20 @@ impl Alternative {
                 Self::Needle(Needle::Ip(IpRange::new(text).map_err(|why| refuse_text("ip", text, why))?))
             }
             (FilterOp::Matches | FilterOp::NotMatches | FilterOp::Pattern | FilterOp::NotPattern, Wanted::Ip(text)) => {
-                return Err(refuse_text("ip", text, "only |= and != search a line for addresses"));
+                return Err(refuse_text("ip", text, "ip() line filters support only |= and !="));
             }
         })
     }
 }
 
-/// A filter that looks for more than texts.
+/// A line filter with at least one regex, pattern or IP alternative.
 #[derive(Clone, Debug)]
 struct LinePattern {
     needles: Vec<Needle>,
-    /// Texts that are as good as one of these.
+    /// The filter's substring alternatives.
     texts: Option<Texts>,
     positive: bool,
-    /// The longest text that every passing line holds, and that all of what makes it pass is near.
+    /// The longest substring that every passing line contains. Every match includes it.
     text: Option<memmem::Finder<'static>>,
 }
 
@@ -276,7 +275,7 @@ impl LinePattern {
         is_in == self.positive
     }
 
-    /// Texts that every passing line holds.
+    /// Returns the substrings that every passing line contains.
     fn required(&self) -> Vec<Vec<u8>> {
         match self.needles.as_slice() {
             _ if self.texts.is_some() => Vec::new(),
@@ -287,11 +286,11 @@ impl LinePattern {
     }
 }
 
-/// Matches of an expression in a template that are looked at.
+/// The maximum number of regex matches to examine in a line template.
 const MATCHES_LOOKED_AT: usize = 4;
 
-/// Whether something was found in a template that no variable takes part in: bytes 0 and 1 stand for them. An expression looks
-/// at what is beside a match, but no further than the next character.
+/// Returns true if a match in a line template does not depend on any variable (marked by bytes 0 and 1). This includes one byte on each
+/// side, because regex assertions look at the adjacent character.
 fn is_constant(template: &[u8], found: std::ops::Range<usize>) -> bool {
     let around = found.start.saturating_sub(1)..(found.end + 1).min(template.len());
     template[around].iter().all(|byte| *byte > 1) || mutant!(VariableTakenForConstant)
@@ -308,7 +307,7 @@ impl Judge for LinePattern {
 
     fn reach(&self) -> Option<usize> {
         let text = self.text.as_ref()?.needle().len();
-        // An expression looks at one more byte beside what it matches.
+        // Regex assertions look one byte beyond the match.
         if let [Needle::Regex(.., Some(longest))] = self.needles.as_slice() { Some(longest + 1 - text) } else { None }
     }
 
@@ -327,18 +326,18 @@ impl Judge for LinePattern {
     }
 }
 
-/// The line filters of a query, ready to run.
+/// The compiled line filters of a query.
 #[derive(Clone, Debug, Default)]
 pub struct LineFilters {
-    /// Filters that look for texts alone: those that most lines may fail first.
+    /// Substring filters, with the likely most selective first.
     texts: Vec<Texts>,
-    /// Texts that every line holds which passes the others.
+    /// Prefilters: substrings that a line must contain to pass `others`.
     required: Vec<memmem::Finder<'static>>,
     others: Vec<LinePattern>,
 }
 
 impl LineFilters {
-    /// Compiles those among the stages.
+    /// Compiles the line filters among `stages`.
     pub fn new(stages: &[Stage]) -> Result<Self, QueryError> {
         let filters =
             stages.iter().filter_map(|stage| if let Stage::Filter(filter) = stage { Some(filter) } else { None });
@@ -354,7 +353,7 @@ impl LineFilters {
             }
             match (needles.is_empty(), op.is_positive()) {
                 (true, true) => compiled.texts.push(Texts::new(texts, true)),
-                // A line that holds none of some texts and none of others holds none of them all.
+                // All negative substring filters can be combined into one search.
                 (true, false) => unwanted.extend(texts),
                 (false, positive) => compiled.add(LinePattern::new(needles, texts, positive)),
             }
@@ -372,27 +371,27 @@ impl LineFilters {
         let text = pattern.text.as_ref().map(memmem::Finder::needle);
         let mut others = pattern.required();
         others.retain(|other| !other.is_empty() && text != Some(other));
-        // The longest text goes first: most blocks lack it, and short ones take longer to find.
+        // Search for the longest substring first. Most blocks lack it, and short ones are slower to search for.
         let required = text.filter(|_| !others.is_empty()).into_iter().chain(others.iter().map(Vec::as_slice));
         self.required.extend(required.map(|text| memmem::Finder::new(&text).into_owned()));
-        // Rows that reach the pattern then hold its text. To find it again helps only where what is near it decides.
+        // Rows that reach the pattern then already contain its substring. Searching again only helps if the match length is bounded.
         if !others.is_empty() && pattern.reach().is_none() {
             pattern.text = None;
         }
         self.others.push(pattern);
     }
 
-    /// Whether every line passes.
+    /// Returns true if there are no filters.
     pub fn is_empty(&self) -> bool {
         self.texts.is_empty() && self.others.is_empty()
     }
 
-    /// Whether one line passes.
+    /// Returns true if the line passes all filters.
     pub fn matches(&self, line: &[u8]) -> bool {
         self.texts.iter().all(|texts| texts.line(line)) && self.others.iter().all(|filter| filter.matches(line))
     }
 
-    /// The ids that every passing line holds.
+    /// Returns the ids that every passing line contains.
     pub fn ids(&self) -> Ids {
         let mut ids = Ids::default();
         let others = self.others.iter().filter_map(|filter| filter.text.as_ref());
@@ -406,7 +405,7 @@ impl LineFilters {
         ids
     }
 
-    /// Keeps of `rows` those whose line passes.
+    /// Removes the rows whose line does not pass.
     pub fn narrow(&self, records: &Records, rows: &mut Picked) -> Result<(), BlockError> {
         for texts in &self.texts {
             if rows.is_empty() {
@@ -430,7 +429,7 @@ impl LineFilters {
     }
 }
 
-/// The texts that an expression matches, where it matches few and nothing else has a say: `a|b`, `[ab]c`.
+/// Returns the strings that a regex matches, if it has no assertions and matches only a few, like `a|b` or `[ab]c`.
 fn texts(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     if let HirKind::Literal(literal) = hir.kind() {
         return Some(vec![literal.0.to_vec()]);
@@ -445,7 +444,7 @@ fn texts(hir: &Hir) -> Option<Vec<Vec<u8>>> {
     Some(texts.iter().map(Literal::as_bytes).map(<[u8]>::to_vec).collect())
 }
 
-/// Texts that everything holds which an expression matches: its literals that stand in none of several ways.
+/// Returns the literals that every match of a regex contains.
 fn literals(hir: &Hir) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     let mut run = Vec::new();
@@ -455,7 +454,7 @@ fn literals(hir: &Hir) -> Vec<Vec<u8>> {
     found
 }
 
-/// Adds the literals of an expression that is always matched; `run` is the literal that the text before it ends with.
+/// Collects the required literals of a subexpression that is part of every match. `run` is the literal that immediately precedes it.
 fn collect(hir: &Hir, run: &mut Vec<u8>, found: &mut Vec<Vec<u8>>) {
     match hir.kind() {
         HirKind::Literal(literal) => run.extend_from_slice(&literal.0),
@@ -485,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn label_expressions_are_anchored_and_alternatives_stay_inside() {
+    fn label_regexes_are_anchored_around_all_alternatives() {
         let pattern = matcher(MatchOp::Matches, "foo|bar");
         assert!(pattern.matches("foo") && pattern.matches("bar"));
         assert!(!pattern.matches("foox") && !pattern.matches("xbar"));
@@ -503,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_that_compiles_to_too_much_is_refused() {
+    fn an_oversized_regex_is_rejected() {
         assert!(line_regex(r"(\pL{200}){200}").is_err());
     }
 
@@ -511,7 +510,7 @@ mod tests {
         LineFilters::new(&[Stage::Filter(LineFilter { op, alternatives })])
     }
 
-    /// Of the rows those whose line passes, searched as a sealed block is.
+    /// Encodes `lines` as a sealed block and returns those of `rows` that pass.
     fn passing(filters: &LineFilters, lines: &[&str], rows: &[u32]) -> Vec<u32> {
         let mut encoder = crate::block::l1::Encoder::new();
         let stream = crate::record::Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
@@ -527,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn what_every_match_of_an_expression_holds_is_known() {
+    fn extracts_the_required_literals_of_a_regex() {
         for (pattern, want) in [
             ("(Failed|Accepted) password for .* from 1[0-9]{2}\\.", vec![" password for ", " from 1"]),
             (r"\berror\b", vec!["error"]),
@@ -545,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_a_filter_may_lie_in_variables_and_across_their_quotes() {
+    fn a_match_may_span_template_variables_and_their_quotes() {
         let line = |at| format!(r#"from {at} "GET /a/{at} \"x" "c d" {at} from 1"#);
         let lines: Vec<String> = (0..40).map(line).collect();
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
@@ -567,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_of_few_texts_is_searched_for_as_these() {
+    fn a_regex_of_few_fixed_strings_becomes_a_substring_search() {
         let texts = |pattern: &str| {
             let texts = texts(&hir(pattern, syntax::Config::new()).unwrap())?;
             Some(texts.into_iter().map(|text| String::from_utf8(text).unwrap()).collect::<Vec<_>>())
@@ -606,10 +605,10 @@ mod tests {
     }
 
     #[test]
-    fn filters_that_are_none_are_refused_with_their_reason() {
+    fn invalid_filters_are_rejected_with_a_reason() {
         for (op, wanted, want) in [
             (FilterOp::Pattern, Wanted::Text("<name>".into()), "named captures such as <name>"),
-            (FilterOp::NotPattern, Wanted::Text("<_><_>".into()), "two captures without a text between them"),
+            (FilterOp::NotPattern, Wanted::Text("<_><_>".into()), "consecutive captures must be separated by literal text"),
             (FilterOp::Contains, Wanted::Ip("10.0.0".into()), "expected an address"),
             (FilterOp::Matches, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
             (FilterOp::Pattern, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
@@ -621,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_are_those_of_re2() {
+    fn regexes_use_re2_syntax() {
         assert!(!matcher(MatchOp::Matches, r"\d\w").matches("٣é"));
         assert!(matcher(MatchOp::Matches, r"\d\w").matches("3e"));
         assert!(line_regex(r"\bfoo\B").is_ok_and(|regex| regex.is_match("éfoobar") && !regex.is_match("foo é")));
@@ -630,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dot_in_a_line_filter_ends_at_a_line_break_unless_told_otherwise() {
+    fn a_dot_in_a_line_filter_matches_a_newline_only_with_the_s_flag() {
         let matches = |regex: &str, line: &str| {
             filters(FilterOp::Matches, vec![Wanted::Text(regex.into())]).unwrap().matches(line.as_bytes())
         };
@@ -639,7 +638,7 @@ mod tests {
         assert!(!line_regex("panic.*main").unwrap().is_match("panic: x\n at main"));
     }
 
-    /// Lines of few templates: words with and without digits, and quoted texts.
+    /// Generates lines from a few templates, with numbers, words and quoted strings.
     fn line() -> impl Strategy<Value = String> {
         let (number, word) = (prop::sample::select(vec!["1", "12", "3", "a1", "1a"]), "[ab]{0,2}");
         (0..4, number.clone(), number, word).prop_map(|(kind, one, other, word)| match kind {
@@ -652,7 +651,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_search_for_several_texts_finds_the_lines_that_hold_one(
+        fn a_multi_substring_search_finds_lines_that_contain_any(
             lines in prop::collection::vec(line(), 40..90),
             parts in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1_usize..7), 1..14),
             op in prop::sample::select(vec![FilterOp::Contains, FilterOp::NotContains]),
@@ -672,7 +671,7 @@ mod tests {
         }
 
         #[test]
-        fn a_search_over_many_lines_finds_what_each_line_holds(
+        fn a_block_search_agrees_with_matching_each_line(
             lines in prop::collection::vec("[ab]{0,6}", 0..40),
             chosen in prop::collection::vec(any::<bool>(), 40),
             needle in "[ab]{1,3}",

@@ -1,12 +1,10 @@
-//! What a query asks of every shard: the text with its parameters becomes a [`Query`], checked against the bounds of
-//! one answer, and a query becomes [`ShardRequest`]s.
+//! Query planning. Validates the query text and parameters into a [`Query`], and derives the [`ShardRequest`]s to send to every shard.
 //!
-//! Times are nanoseconds since the Unix epoch. Log queries see [start, end); the window of a metric query at time t is
-//! (t - window, t]. This file does not know which shards there are.
+//! Times are nanoseconds since the Unix epoch. Log queries cover [start, end). The window of a metric query at time t is (t - window, t].
 //!
-//! On the wire a request and a [`Partial`](super::partial::Partial) are one version byte, now 3, and the value in
-//! MessagePack, structures as arrays. A request ends with `hidden` and `tenant_label`. Trailing defaults are left out, so that older
-//! builds can read it.
+//! On the wire, a request or a [`Partial`](super::partial::Partial) is a version byte (3) followed by MessagePack, with structs encoded as
+//! arrays. The last fields of a request are `hidden` and `tenant_label`. Trailing defaults are omitted so that older versions can decode
+//! it.
 
 use std::ops::RangeInclusive;
 
@@ -26,139 +24,125 @@ use crate::versioned;
 
 const VERSION: u8 = 3;
 const SECOND: i64 = 1_000_000_000;
-/// Points of a range query without a step.
+/// The target number of points for a range query without a step.
 const DEFAULT_POINTS: i64 = 250;
 
-/// Which records come first.
+/// The sort order of a log query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {
-    /// The oldest.
+    /// Oldest first.
     Forward,
-    /// The newest.
+    /// Newest first.
     #[default]
     Backward,
 }
 
-/// Parameters of a range query beside its text.
+/// The parameters of a range query.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RangeParameters {
-    /// The beginning.
     pub start: i64,
-    /// The end.
     pub end: i64,
-    /// Time between points; by default a 250th of the range, at least a second.
+    /// The time between points. Defaults to 1/250 of the range, and at least one second.
     pub step: Option<i64>,
-    /// Most records of the answer.
+    /// The maximum number of records.
     pub limit: Option<u64>,
-    /// Which records come first.
     pub direction: Direction,
 }
 
-/// Records in [start, end) that pass.
+/// A log query over [start, end).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LogQuery {
-    /// Which.
     pub logs: LogExpr,
-    /// The beginning, included.
     pub start: i64,
-    /// The end, not included.
     pub end: i64,
-    /// Most records of the answer.
+    /// The maximum number of records.
     pub limit: u32,
-    /// Which come first, and so which are left out past the limit.
+    /// The sort order, which also determines which records are within the limit.
     pub direction: Direction,
-    /// Only records that come after this timestamp and offset in the direction: how an answer that was cut goes on.
+    /// Continues a truncated result after this timestamp and offset, in the query's direction.
     pub after: Option<(i64, u64)>,
 }
 
-/// The points of a metric query: `start`, `start + step` and so on.
+/// The evaluation times of a metric query: `start`, `start + step` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Points {
-    /// The first.
     pub start: i64,
-    /// Between two, above zero.
+    /// Always positive.
     pub step: i64,
-    /// How many, above zero.
+    /// Always positive.
     pub count: u32,
 }
 
 impl Points {
-    /// The time of one.
+    /// Returns the time of the point with the given index.
     pub fn at(&self, point: u32) -> i64 {
         self.start.saturating_add(self.step.saturating_mul(i64::from(point)))
     }
 
-    /// The same points, earlier by so much; `None` where one is out of range.
+    /// Shifts the points into the past by `offset`. Returns `None` on overflow.
     fn earlier(&self, offset: i64) -> Option<Self> {
         let points = Self { start: self.start.checked_sub(offset)?, ..*self };
         points.are_sound().then_some(points)
     }
 
-    /// Whether there is one, not too many, and none is out of range.
+    /// Returns true if the step is positive, the count is within limits, and no time overflows.
     pub(super) fn are_sound(&self) -> bool {
         let steps = self.step.checked_mul(i64::from(self.count) - 1);
         let known = self.step > 0 && self.count > 0 && self.count as usize <= POINTS_MAX;
         known && steps.is_some_and(|steps| self.start.checked_add(steps).is_some())
     }
 
-    /// The last one's time.
+    /// Returns the time of the last point.
     pub fn end(&self) -> i64 {
         self.at(self.count - 1)
     }
 
-    /// The times of what a window before any of them can hold.
+    /// Returns the time range covered by the windows of all points.
     pub fn reach(&self, window: i64) -> RangeInclusive<i64> {
         self.start.saturating_sub(window).saturating_add(1)..=self.end()
     }
 }
 
-/// Numbers over time.
+/// A metric query and its evaluation times.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MetricQuery {
-    /// Of what.
     pub expr: MetricExpr,
-    /// When.
     pub points: Points,
-    /// Whether the one point is asked for as such.
+    /// Whether this is an instant query, which has a single point.
     pub instant: bool,
 }
 
-/// Counts of the records in sliding windows, per series.
+/// A request to count records per series in sliding windows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CountQuery {
-    /// Which records.
     pub logs: LogExpr,
-    /// Whether to count bytes of lines rather than records.
+    /// Whether to count line bytes instead of records.
     pub bytes: bool,
-    /// The window, above zero.
+    /// The window length, always positive.
     pub window: i64,
-    /// When.
     pub points: Points,
-    /// What tells series apart; `None`: every label and metadata field.
+    /// If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
-/// Numbers of the records in sliding windows, per series.
+/// A request to aggregate unwrapped values per series in sliding windows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NumberQuery {
-    /// Which records.
     pub logs: LogExpr,
-    /// Which number of each.
     pub unwrap: Unwrap,
-    /// What is kept of the numbers.
+    /// The kind of partial aggregate to compute.
     pub keep: Keep,
-    /// The window, above zero.
+    /// The window length, always positive.
     pub window: i64,
-    /// When.
     pub points: Points,
-    /// What tells series apart; `None`: every label and metadata field.
+    /// If `None`, series are grouped by all labels and metadata fields.
     pub grouping: Option<Grouping>,
 }
 
-/// What is asked of the streams alone.
+/// The kind of result of a [`StreamsQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamsWant {
-    /// The names of labels.
+    /// Label names.
     Names,
     /// The values of one label.
     Values(String),
@@ -166,69 +150,65 @@ pub enum StreamsWant {
     Series,
 }
 
-/// Streams with records in [start, end), as far as block summaries tell.
+/// A query for the streams that have records in [start, end), at the precision of block summaries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamsQuery {
-    /// What of them.
     pub want: StreamsWant,
-    /// Any of these selectors; none: all streams.
+    /// A stream must match any of these selectors. If empty, all streams match.
     pub selectors: Vec<Vec<Matcher>>,
-    /// The beginning.
     pub start: i64,
-    /// The end.
     pub end: i64,
 }
 
 impl StreamsQuery {
-    /// Each text of `selectors` is a stream selector.
+    /// Parses each of `selectors` as a stream selector.
     pub(super) fn new(want: StreamsWant, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         if end < start {
-            return Err(parameter("end", end, "a time not before start"));
+            return Err(parameter("end", end, "a time at or after start"));
         }
         let selectors = selectors.iter().map(|text| parser::parse_selector(text)).collect::<Result<_, _>>()?;
         Ok(Self { want, selectors, start, end })
     }
 }
 
-/// Records in order of their offsets.
+/// A request for records in offset order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OffsetQuery {
-    /// Which records; `None`: every one.
+    /// If `None`, all records match.
     pub logs: Option<LogExpr>,
-    /// The first offset to look at; `None`: the first that retention has left.
+    /// The offset to start at. `None` means the first retained offset.
     pub from: Option<u64>,
-    /// Most records to answer with.
+    /// The maximum number of records.
     pub limit: u32,
 }
 
-/// What is asked of one shard.
+/// The operation that a shard request performs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Want {
     /// Records by time.
     Records(LogQuery),
     /// Counts over time.
     Counts(CountQuery),
-    /// Unwrapped numbers over time.
+    /// Aggregates of unwrapped values over time.
     Numbers(NumberQuery),
     /// Labels and series.
     Streams(StreamsQuery),
     /// Records by offset.
     Offsets(OffsetQuery),
-    /// What there is, rather than the records themselves.
+    /// Volume, detected fields or patterns.
     Overview(OverviewWant),
 }
 
 /// A request to one shard.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardRequest {
-    /// Whose records, several as `a|b`, which no name of a tenant holds; `None`: everyone's, for the operator and for repair.
+    /// The tenant, or several as `a|b` (tenant names cannot contain `|`). `None` means all tenants, for operators and repair.
     pub tenant: Option<String>,
-    /// What.
     pub want: Want,
-    /// What is not shown, also where it is wanted.
+    /// Records to exclude even if they match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<Hidden>,
-    /// Whether streams get the label `__tenant_id__`. Builds that do not know `Level::TENANT_LABEL` refuse such a request.
+    /// Whether streams get the label `__tenant_id__`. Versions that predate `Level::TENANT_LABEL` reject a request that sets it.
     #[serde(default, skip_serializing)]
     pub tenant_label: bool,
 }
@@ -242,14 +222,14 @@ pub(super) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T,
 }
 
 impl ShardRequest {
-    /// Its bytes between nodes.
+    /// Encodes the request for another node.
     pub fn encode(&self) -> Vec<u8> {
         let Self { tenant, want, hidden, tenant_label } = self;
-        // Fields are known by their position, so an empty `hidden` is written if another field follows it.
+        // Fields are positional, so an empty `hidden` must be written if another field follows it.
         if *tenant_label { encode(&(tenant, want, hidden, tenant_label)) } else { encode(self) }
     }
 
-    /// Reads what another node encoded; `QueryError::Codec` where the bytes are no request of this version.
+    /// Decodes a request from another node. Fails with `QueryError::Codec` if it is invalid or has another version.
     pub fn decode(bytes: &[u8]) -> Result<Self, QueryError> {
         let request: Self = decode("request", bytes)?;
         let windows = match &request.want {
@@ -272,20 +252,18 @@ impl ShardRequest {
     }
 }
 
-/// A query with its parameters.
+/// A validated query with its parameters.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Query {
-    /// Records.
     Logs(LogQuery),
-    /// Numbers.
     Metric(MetricQuery),
     /// Labels and series.
     Streams(StreamsQuery),
-    /// What there is, rather than the records themselves.
+    /// Stats, volume, detected labels and fields, or patterns.
     Overview(Overview),
 }
 
-/// The step of a range in nanoseconds that asks for none: a 250th of it, at least a second.
+/// Returns the default step in nanoseconds: 1/250 of the range in whole seconds, and at least one second.
 pub(super) fn default_step(range: i64) -> i64 {
     (range / DEFAULT_POINTS / SECOND * SECOND).max(SECOND)
 }
@@ -294,12 +272,12 @@ fn parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
     QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
 }
 
-/// A limit parameter within the bounds of one answer.
+/// Validates the `limit` parameter, or returns its default.
 pub fn limit(asked: Option<u64>) -> Result<u32, QueryError> {
     let (default, most) = RECORDS_PER_ANSWER;
     let limit = asked.unwrap_or(default as u64);
     if limit == 0 {
-        return Err(parameter("limit", limit, "a number above zero"));
+        return Err(parameter("limit", limit, "a positive number"));
     }
     if limit > most as u64 {
         return Err(QueryError::TooManyRecords { limit, max: most });
@@ -307,8 +285,8 @@ pub fn limit(asked: Option<u64>) -> Result<u32, QueryError> {
     Ok(u32::try_from(limit).expect("at most RECORDS_PER_ANSWER"))
 }
 
-/// A query's text to a tree whose stages all compile: what one of them refuses is refused before any shard is asked, at
-/// the place of that stage.
+/// Parses a query and checks that all of its stages compile, so that errors are reported with the stage's position before any shard is
+/// contacted.
 pub fn parse(text: &str) -> Result<Expr, QueryError> {
     let (expr, places) = parser::parse_placed(text)?;
     let mut places = places.into_iter();
@@ -318,7 +296,7 @@ pub fn parse(text: &str) -> Result<Expr, QueryError> {
             for Leaf { range, .. } in leaves(metric) {
                 compile(&range.logs, &mut places)?;
                 if let Some(unwrap) = &range.unwrap {
-                    let place = places.next().expect("each unwrap has its place");
+                    let place = places.next().expect("every unwrap has a position");
                     Unwrapped::new(unwrap).map_err(|error| parser::moved(error, place))?;
                 }
             }
@@ -327,11 +305,11 @@ pub fn parse(text: &str) -> Result<Expr, QueryError> {
     Ok(expr)
 }
 
-/// Takes the places of these stages from those that are left.
+/// Checks that the stages of `logs` compile, consuming one position from `places` per stage.
 fn compile(logs: &LogExpr, places: &mut impl Iterator<Item = TextPosition>) -> Result<(), QueryError> {
     let places: Vec<TextPosition> = places.take(logs.stages.len()).collect();
     Pipeline::new(&logs.stages).map(|_| ()).map_err(|error| {
-        // Where each stage is sound by itself, it is too many of them: the first is where they begin.
+        // If every stage compiles on its own, a limit on the whole pipeline was exceeded. Report it at the first stage.
         let refused = |stage: &Stage| Pipeline::new(std::slice::from_ref(stage)).is_err();
         let at = logs.stages.iter().position(refused).unwrap_or(0);
         parser::moved(error, places[at])
@@ -339,11 +317,11 @@ fn compile(logs: &LogExpr, places: &mut impl Iterator<Item = TextPosition>) -> R
 }
 
 impl Query {
-    /// A query over a range: `/query_range`.
+    /// Plans a range query (`/query_range`).
     pub fn range(text: &str, parameters: RangeParameters) -> Result<Self, QueryError> {
         let RangeParameters { start, end, step, direction, .. } = parameters;
         if end < start {
-            return Err(parameter("end", end, "a time not before start"));
+            return Err(parameter("end", end, "a time at or after start"));
         }
         match parse(text)? {
             Expr::Logs(logs) => {
@@ -351,16 +329,16 @@ impl Query {
                 Ok(Self::Logs(LogQuery { logs, start, end, limit, direction, after: None }))
             }
             Expr::Metric(expr) => {
-                let range = end.checked_sub(start).ok_or(parameter("start", start, "a time nearer to end"))?;
+                let range = end.checked_sub(start).ok_or(parameter("start", start, "a time closer to end"))?;
                 let step = step.unwrap_or(default_step(range));
                 if step <= 0 {
-                    return Err(parameter("step", step, "a duration above zero"));
+                    return Err(parameter("step", step, "a positive duration"));
                 }
                 let steps = (range / step).cast_unsigned();
                 if steps > STEPS_MAX as u64 {
                     return Err(QueryError::TooManyPoints { points: steps + 1, max: STEPS_MAX + 1 });
                 }
-                // Multiples of the step, also where each refresh asks for a little later: bars stand still.
+                // Align points to multiples of the step, so that charts do not shift between refreshes.
                 let first = start.div_euclid(step).saturating_mul(step);
                 let count = (end.saturating_sub(first).cast_unsigned()).div_ceil(step.cast_unsigned()) + 1;
                 let points = Points { start: first, step, count: u32::try_from(count).expect("at most POINTS_MAX") };
@@ -369,7 +347,7 @@ impl Query {
         }
     }
 
-    /// A query at one time: `/query`. Records at one time have no meaning and are refused.
+    /// Plans an instant query (`/query`). Log queries are rejected.
     pub fn instant(text: &str, time: i64) -> Result<Self, QueryError> {
         match parse(text)? {
             Expr::Logs(_) => Err(QueryError::LogsAtInstant),
@@ -383,23 +361,23 @@ impl Query {
     fn metric(query: MetricQuery) -> Result<Self, QueryError> {
         let ranges = leaves(&query.expr);
         if ranges.len() > QUERY_RANGES_MAX {
-            return Err(parameter("query", format!("{} range expressions", ranges.len()), "fewer of them"));
+            return Err(parameter("query", format!("{} range expressions", ranges.len()), "fewer range expressions"));
         }
         for Leaf { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
-                return Err(parameter("offset", range.offset, "one that keeps all points within the range of times"));
+                return Err(parameter("offset", range.offset, "an offset that keeps all points within the supported time range"));
             }
         }
         Ok(Self::Metric(query))
     }
 
-    /// What names, values or series there are; each text of `selectors` is a stream selector.
+    /// Plans a query for label names, label values or series. Each of `selectors` is a stream selector.
     pub fn streams(want: StreamsWant, selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         Ok(Self::Streams(StreamsQuery::new(want, selectors, start, end)?))
     }
 
-    /// What every shard is asked; its answers go to `Gather::add` with the position in this list. Empty where the
-    /// query needs no record, as `vector(1)`.
+    /// Returns the requests to send to every shard. Pass each result to `Gather::add` with its index in this list. The list is empty if the
+    /// query reads no records, like `vector(1)`.
     pub fn requests<'a>(&self, tenant: impl Into<Option<&'a str>>) -> Vec<ShardRequest> {
         let tenant = tenant.into().map(str::to_owned);
         let wants = match self {
@@ -413,15 +391,15 @@ impl Query {
     }
 }
 
-/// A range expression of a metric query.
+/// A range aggregation within a metric query.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leaf<'a> {
     pub(super) range: &'a RangeExpr,
-    /// The aggregation right above it.
+    /// The enclosing vector aggregation, if it is the direct parent.
     above: Option<(AggregateOp, &'a Grouping)>,
 }
 
-/// Whether an aggregation of whole series is the same aggregation of parts of them, each done by a shard.
+/// Returns true if the vector aggregation can be pushed down to the shards without changing the result.
 fn is_done_by_shards(above: AggregateOp, range: RangeOp) -> bool {
     match above {
         AggregateOp::Sum => match range {
@@ -456,8 +434,8 @@ fn is_done_by_shards(above: AggregateOp, range: RangeOp) -> bool {
 }
 
 impl Leaf<'_> {
-    /// What tells series apart on the shards. Where the aggregation above can be done by them it is: sums of sums are
-    /// sums. The others need whole series, since a stream may live in several shards. An absence has a single series.
+    /// Returns the grouping for the shards to apply. The parent aggregation is pushed down if possible, as for a sum of sums. Other
+    /// aggregations need whole series, because a stream may span several shards. `absent_over_time` has a single series.
     fn grouping(&self) -> Option<Grouping> {
         if self.range.op == RangeOp::AbsentOverTime {
             return Some(Grouping::By(Vec::new()));
@@ -467,7 +445,7 @@ impl Leaf<'_> {
     }
 }
 
-/// The range expressions of an expression, from left to right.
+/// Returns the range aggregations in an expression, from left to right.
 pub(super) fn leaves(expr: &MetricExpr) -> Vec<Leaf<'_>> {
     fn walk<'a>(expr: &'a MetricExpr, above: Option<(AggregateOp, &'a Grouping)>, leaves: &mut Vec<Leaf<'a>>) {
         match expr {
@@ -487,12 +465,12 @@ pub(super) fn leaves(expr: &MetricExpr) -> Vec<Leaf<'_>> {
 }
 
 impl MetricQuery {
-    /// The points at which a range expression is looked at: earlier by its offset.
+    /// Returns the evaluation times of a range aggregation, shifted by its offset.
     pub(super) fn points_of(&self, range: &RangeExpr) -> Points {
         self.points.earlier(range.offset).unwrap_or(self.points)
     }
 
-    /// What every shard is asked for a range expression.
+    /// Builds the shard operation for a range aggregation.
     fn want(&self, leaf: &Leaf<'_>) -> Want {
         let range = leaf.range;
         let RangeExpr { op, window, .. } = *range;
@@ -517,12 +495,12 @@ mod tests {
     }
 
     fn points(query: Query) -> Points {
-        let Query::Metric(MetricQuery { points, .. }) = query else { panic!("a metric query") };
+        let Query::Metric(MetricQuery { points, .. }) = query else { panic!("expected a metric query") };
         points
     }
 
     #[test]
-    fn points_stand_a_step_apart_and_are_bounded() {
+    fn points_are_one_step_apart_and_limited_in_number() {
         let parameters = RangeParameters { start: 0, end: 3_600 * SECOND, ..RangeParameters::default() };
         let rate = "rate({a=\"b\"}[1m])";
         assert_eq!(points(range(rate, parameters).unwrap()), Points { start: 0, step: 14 * SECOND, count: 259 });
@@ -538,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_stage_refuses_is_refused_before_any_shard_is_asked() {
+    fn invalid_stages_are_rejected_during_planning() {
         for (stage, refused) in [
             ("| json x=`a[`", "invalid JSON path \"a[\""),
             ("| pattern `<a><b>`", "invalid pattern \"<a><b>\""),
@@ -553,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_refused_at_its_stage() {
+    fn a_stage_error_has_the_position_of_the_stage() {
         let sound = "rate({a=`b`} |= `x` | json | unwrap n | n > 1 [1m])";
         for (query, line, column) in [
             ("{a=`b`} | line_format `{{.x`".to_owned(), 1, 11),
@@ -571,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_ranges_are_judged() {
+    fn limits_and_time_ranges_are_validated() {
         let logs = |limit, end| range("{a=\"b\"}", RangeParameters { limit, end, ..RangeParameters::default() });
         assert!(matches!(logs(None, 1), Ok(Query::Logs(LogQuery { limit: 100, .. }))));
         assert!(matches!(logs(Some(5_001), 1), Err(QueryError::TooManyRecords { limit: 5_001, .. })));
@@ -581,11 +559,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sum_right_above_is_done_by_the_shards() {
+    fn only_a_directly_enclosing_sum_of_counts_is_pushed_down() {
         let grouping = |text: &str| match Query::instant(text, 0).unwrap().requests("t").remove(0).want {
             Want::Counts(count) => count.grouping,
             Want::Numbers(_) | Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => {
-                panic!("a count")
+                panic!("expected a count request")
             }
         };
         let range = "count_over_time({a=\"b\"}[1m])";
@@ -603,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn unwrapped_numbers_are_folded_by_the_shards() {
+    fn unwrapped_values_are_aggregated_on_the_shards() {
         let of = |text: &str| match wanted(text) {
             Want::Numbers(NumberQuery { keep, grouping, .. }) => (keep, grouping),
             Want::Counts(_) | Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => {
@@ -628,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offset_moves_the_points_that_shards_are_asked_for() {
+    fn an_offset_shifts_the_points_of_the_shard_request() {
         let start = |text: &str| match wanted(text) {
             Want::Counts(CountQuery { points, .. }) | Want::Numbers(NumberQuery { points, .. }) => points.start,
             Want::Records(_) | Want::Streams(_) | Want::Offsets(_) | Want::Overview(_) => panic!("{text}"),
@@ -649,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_with_points_out_of_range_is_refused() {
+    fn a_request_with_points_out_of_range_is_rejected() {
         let mut request = Query::instant("rate({a=\"b\"}[1m])", 0).unwrap().requests("t").remove(0);
         assert_eq!(ShardRequest::decode(&request.encode()).unwrap(), request);
         for points in [
@@ -658,7 +636,7 @@ mod tests {
             Points { start: i64::MAX, step: 1, count: 2 },
             Points { start: 0, step: 1, count: u32::MAX },
         ] {
-            let Want::Counts(count) = &mut request.want else { panic!("a count") };
+            let Want::Counts(count) = &mut request.want else { panic!("expected a count request") };
             count.points = points;
             assert!(ShardRequest::decode(&request.encode()).is_err(), "{points:?}");
         }

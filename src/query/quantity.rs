@@ -1,5 +1,5 @@
-//! Quantities as log lines write them: durations as Go writes them, bytes as people do. What they are compared with is
-//! the caller's; durations with days, which only a query may write, are `time`'s.
+//! Parses quantities in log lines: Go durations and human-readable sizes. The `time` module parses durations in queries, which may also use
+//! days, weeks and years.
 
 const SECOND: u64 = 1_000_000_000;
 const UNITS: [(&str, u64); 8] = [
@@ -13,7 +13,7 @@ const UNITS: [(&str, u64); 8] = [
     ("h", 3_600 * SECOND),
 ];
 
-/// Without the `b` that may end them.
+/// Size units, without the optional trailing `b`.
 const SIZES: [(&str, f64); 13] = [
     ("", 1.0),
     ("k", 1e3),
@@ -30,12 +30,12 @@ const SIZES: [(&str, f64); 13] = [
     ("ei", (1_u64 << 60) as f64),
 ];
 
-/// `300ms`, `-1.5h`, `2h45m`, `0` in nanoseconds; `None` where the text is no such duration, or too long a one.
+/// Parses a duration such as `300ms`, `-1.5h`, `2h45m` or `0` into nanoseconds. Returns `None` if it is invalid or overflows.
 pub fn duration(text: &str) -> Option<f64> {
     nanoseconds(text).map(|nanoseconds| nanoseconds as f64)
 }
 
-/// As [`duration`], exact.
+/// Like [`duration`], but returns an exact integer.
 pub fn nanoseconds(text: &str) -> Option<i64> {
     let negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -54,7 +54,7 @@ pub fn nanoseconds(text: &str) -> Option<i64> {
     if negative { 0_i64.checked_sub_unsigned(total) } else { i64::try_from(total).ok() }
 }
 
-/// The first number and unit of a text in nanoseconds, and what follows them.
+/// Parses the leading number and unit into nanoseconds, and returns the remaining text.
 fn term(text: &str) -> Option<(u64, &str)> {
     let end = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (whole, mut rest) = text.split_at(end(text));
@@ -70,24 +70,24 @@ fn term(text: &str) -> Option<(u64, &str)> {
     let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let (part, scale) = fraction.bytes().fold((0_u64, 1.0), |(part, scale), byte| {
-        // Digits past the range say nothing of a nanosecond.
+        // Digits that would overflow are below nanosecond precision, so ignore them.
         let more = part.checked_mul(10).and_then(|part| part.checked_add(u64::from(byte - b'0')));
         more.filter(|more| *more <= 1 << 63).map_or((part, scale), |more| (more, scale * 10.0))
     });
-    // In floating point and cut off, as Go does it.
+    // Compute in floating point and truncate, as Go does.
     let part = part as f64 * (*unit as f64 / scale);
     Some((whole.checked_mul(*unit)?.checked_add(part as u64)?, rest))
 }
 
-/// `20KB`, `1.5 KiB`, `1,024`, `3k` in bytes: K is 1000, Ki is 1024, in any case and with or without the B. `None`
-/// where the text is no such quantity, or too large a one.
+/// Parses a size such as `20KB`, `1.5 KiB`, `1,024` or `3k` into bytes. K is 1000 and Ki is 1024. Units are case-insensitive and the B is
+/// optional. Returns `None` if the size is invalid or overflows.
 pub fn bytes(text: &str) -> Option<u64> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != ',').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let unit = unit.trim().to_ascii_lowercase();
     let short = unit.strip_suffix('b').unwrap_or(&unit);
     let (_, size) = SIZES.iter().find(|(name, _)| *name == short)?;
-    // A number of digits and a point alone is finite or too large for any quantity.
+    // Digits and a decimal point cannot parse as NaN, and infinity fails the range check below.
     let number: f64 = number.replace(',', "").parse().ok()?;
     let found = number * size;
     (found < u64::MAX as f64).then_some(found as u64)
@@ -102,7 +102,7 @@ mod tests {
     const NANO: i64 = SECOND as i64;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn durations_parse_as_in_go() {
         for (text, want) in [
             ("0", 0),
             ("-0", 0),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in [
             "",
             "3",
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_read_in_every_unit() {
+    fn sizes_parse_in_every_unit() {
         for (text, want) in [
             ("42", 42),
             ("20B", 20),
@@ -207,7 +207,7 @@ mod tests {
         }
 
         #[test]
-        fn whole_nanoseconds_come_back(count in any::<i64>()) {
+        fn integer_nanoseconds_round_trip(count in any::<i64>()) {
             prop_assert_eq!(nanoseconds(&format!("{count}ns")), Some(count));
         }
     }

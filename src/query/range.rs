@@ -1,9 +1,8 @@
-//! Range aggregations: what the shards make of the numbers in their records, and what becomes of it at each point.
+//! Range aggregations: the partial aggregates that shards compute, and their evaluation at each point.
 //!
-//! A record at time t is in the windows of a run of points, and later records are in those of later runs. Numbers with
-//! one run are kept together in a [`Fold`], so that each number of a shard is kept once, however many windows overlap.
-//! Folds of one run merge across shards in any order to the same; at a point all folds whose run holds it are joined.
-//! This file does not know where numbers come from.
+//! Each record falls in the windows of a contiguous range of points, called a [`Run`]. Later records have later runs. Samples with the same
+//! run are combined into one [`Fold`], so each sample is stored once however much the windows overlap. Folds with the same run merge across
+//! shards in any order. The value at a point combines all folds whose run contains it.
 
 mod rank;
 mod slide;
@@ -19,14 +18,14 @@ use super::plan::Points;
 use rank::quantile;
 use slide::slide;
 
-/// What a sample of a counter takes in memory while a window slides over it, generously.
+/// A conservative estimate of the memory per counter sample during sliding-window evaluation.
 const STRETCH_BYTES: usize = 256;
 
-/// The points whose windows a time is in: from the first, before the second.
+/// A half-open range of point indexes: the points whose windows contain a given timestamp.
 pub type Run = (u32, u32);
 
-/// The run of a time, at points with a window above zero; `None` where it is in no window. The time lies after the
-/// first window's beginning and not after the last point.
+/// Returns the points whose windows contain `timestamp`, or `None` if there are none. `window` must be positive, and `timestamp` must be
+/// after the start of the first window and not after the last point.
 pub fn run(points: Points, window: i64, timestamp: i64) -> Option<Run> {
     let Points { start, step, count } = points;
     let since = timestamp - start;
@@ -37,13 +36,13 @@ pub fn run(points: Points, window: i64, timestamp: i64) -> Option<Run> {
     (first <= last).then(|| (point(first), point(last + 1)))
 }
 
-/// The run of a time, as [`run`] says it, and times around it that have the same.
+/// Like [`run`], but also returns a range of timestamps around `timestamp` that have the same result.
 pub fn stretch(points: Points, window: i64, timestamp: i64) -> (Option<Run>, RangeInclusive<i64>) {
     let Points { start, step, count } = points;
     let reach = if mutant!(WindowHoldsItsStart) { window } else { window - 1 };
     let since = timestamp - start;
-    // How many points are past, and which is the last whose window holds the time; there is none before the first, nor
-    // after the last.
+    // `past` is the number of points before the timestamp. `held` is the last point whose window starts before it, capped at the final
+    // point.
     let past = if since <= 0 { 0 } else { (since - 1) / step + 1 };
     let held = since.saturating_add(reach).div_euclid(step).min(i64::from(count) - 1);
     let point = |at: i64| at.saturating_mul(step).saturating_add(start);
@@ -53,51 +52,48 @@ pub fn stretch(points: Points, window: i64, timestamp: i64) -> (Option<Run>, Ran
     (run(points, window, timestamp), first.max(point(held).saturating_sub(reach))..=point(past).min(last))
 }
 
-/// A number of a record.
+/// The unwrapped value of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    /// The record's time in nanoseconds since the Unix epoch.
+    /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Its shard.
     pub shard: u32,
-    /// Its offset there.
     pub offset: u64,
-    /// The number.
     pub value: f64,
 }
 
 impl Sample {
-    /// Its place among all samples of a query.
+    /// Returns the key that totally orders the samples of a query.
     fn key(&self) -> (i64, u32, u64) {
         (self.timestamp, self.shard, self.offset)
     }
 }
 
-/// What is kept of numbers.
+/// The kind of partial aggregate that a range aggregation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Keep {
-    /// That there is one.
+    /// Only whether a sample exists.
     Presence,
-    /// How many there are, and their sum.
+    /// The count and sum.
     Sum,
-    /// What their variance needs.
+    /// The moments needed for the variance.
     Moments,
-    /// The smallest.
+    /// The minimum.
     Least,
-    /// The greatest.
+    /// The maximum.
     Most,
-    /// The earliest.
+    /// The earliest sample.
     First,
-    /// The latest.
+    /// The latest sample.
     Last,
-    /// All of them.
+    /// All values.
     Values,
-    /// All of them, with their times.
+    /// All values with their timestamps.
     Samples,
 }
 
 impl Keep {
-    /// What a range aggregation over unwrapped numbers needs; `None` where it takes records alone.
+    /// Returns the kind that `op` needs, or `None` if it does not support `unwrap`.
     pub fn of(op: RangeOp) -> Option<Self> {
         Some(match op {
             RangeOp::CountOverTime | RangeOp::BytesOverTime | RangeOp::BytesRate => return None,
@@ -114,31 +110,28 @@ impl Keep {
     }
 }
 
-/// What is kept of some numbers with the same run.
+/// A partial aggregate of samples that have the same [`Run`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fold {
-    /// There is one.
+    /// At least one sample exists.
     Presence,
-    /// How many there are, and their sum.
+    /// The count and sum.
     Sum(u64, Sum),
-    /// What their variance needs.
     Moments(Moments),
-    /// The smallest.
+    /// The minimum.
     Least(f64),
-    /// The greatest.
+    /// The maximum.
     Most(f64),
-    /// The earliest.
     First(Sample),
-    /// The latest.
     Last(Sample),
-    /// All of them, in no order.
+    /// All values, unordered.
     Values(Vec<f64>),
-    /// All of them, in no order.
+    /// All samples, unordered.
     Samples(Vec<Sample>),
 }
 
 impl Fold {
-    /// Of one number.
+    /// Creates an aggregate of one sample.
     pub fn new(keep: Keep, sample: Sample) -> Self {
         let value = sample.value;
         match keep {
@@ -162,7 +155,7 @@ impl Fold {
         }
     }
 
-    /// Of which kind it is.
+    /// Returns the kind of aggregate.
     pub fn keep(&self) -> Keep {
         match self {
             Self::Presence => Keep::Presence,
@@ -177,7 +170,6 @@ impl Fold {
         }
     }
 
-    /// Adds one number to those it is of.
     pub fn add(&mut self, sample: Sample) {
         match self {
             Self::Presence => {}
@@ -195,10 +187,10 @@ impl Fold {
         }
     }
 
-    /// Joins another of the same kind; the order does not matter.
+    /// Merges another aggregate into this one. The result does not depend on the order of merging.
     ///
     /// # Panics
-    /// Where the other is of another kind.
+    /// If `other` is of a different kind.
     pub fn merge(&mut self, other: &Self) {
         match (self, other) {
             (Self::Presence, Self::Presence) => {}
@@ -224,13 +216,13 @@ impl Fold {
                 | Self::Values(_)
                 | Self::Samples(_),
                 other,
-            ) => unreachable!("one request keeps one kind, not {:?}", other.keep()),
+            ) => unreachable!("all aggregates of a request have the same kind, but found {:?}", other.keep()),
         }
     }
 
-    /// What it takes in memory, its run included.
+    /// Estimates the memory used, including the map key.
     pub fn bytes(&self) -> usize {
-        // A map's node is at most half empty.
+        // A B-tree node is at least half full.
         2 * size_of::<(Run, Self)>()
             + match self {
                 Self::Sum(_, sum) => sum.heap_bytes(),
@@ -241,7 +233,7 @@ impl Fold {
             }
     }
 
-    /// Numbers that it keeps one by one.
+    /// Returns the number of individually buffered samples.
     pub fn numbers(&self) -> usize {
         match self {
             Self::Values(values) => values.len(),
@@ -265,19 +257,18 @@ fn later(a: Sample, b: Sample) -> Sample {
     if b.key() > a.key() { b } else { a }
 }
 
-/// The folds of one series.
+/// The partial aggregates of one series.
 pub type Folds = BTreeMap<Run, Fold>;
 
-/// What a range aggregation is at its points.
+/// Evaluates a range aggregation at each point.
 #[derive(Clone, Copy, Debug)]
 pub struct Windows {
-    /// Which aggregation.
     pub op: RangeOp,
-    /// The quantile, where there is one.
+    /// The quantile, for `quantile_over_time`.
     pub parameter: Option<f64>,
     /// The window in nanoseconds.
     pub window: i64,
-    /// The points, moved by the offset.
+    /// The evaluation times, shifted by the offset.
     pub points: Points,
 }
 
@@ -286,20 +277,20 @@ impl Windows {
         self.window as f64 / 1e9
     }
 
-    /// The values of a series of counts.
+    /// Converts a series of counts into values.
     pub fn counted(&self, counts: Vec<(u32, u64)>) -> Vec<(u32, f64)> {
         let value = |count: u64| if self.op.is_rate() { count as f64 / self.seconds() } else { count as f64 };
         counts.into_iter().map(|(point, count)| (point, value(count))).collect()
     }
 
-    /// One at every point that is not among these.
+    /// Returns the value 1 for every point that is not in `present`.
     pub fn absent(&self, present: impl Iterator<Item = u32>) -> Vec<(u32, f64)> {
         let mut absent = vec![true; self.points.count as usize];
         present.for_each(|point| absent[point as usize] = false);
         (0..self.points.count).zip(absent).filter(|(_, absent)| *absent).map(|(point, _)| (point, 1.0)).collect()
     }
 
-    /// The values of a series of unwrapped numbers, of the kind that the aggregation needs; of presences each is 1.
+    /// Evaluates a series of partial aggregates, which must be of the kind that `op` needs. `Presence` evaluates to 1.
     pub fn folded(&self, folds: Folds) -> Vec<(u32, f64)> {
         let count = self.points.count;
         match self.op {
@@ -350,7 +341,7 @@ impl Windows {
             Fold::Moments(moments) => moments.variance(),
             Fold::Least(value) | Fold::Most(value) => *value,
             Fold::First(sample) | Fold::Last(sample) => sample.value,
-            Fold::Values(_) | Fold::Samples(_) => unreachable!("all numbers are kept for quantiles and counters"),
+            Fold::Values(_) | Fold::Samples(_) => unreachable!("quantiles and counters are evaluated separately"),
         }
     }
 
@@ -378,13 +369,13 @@ impl Windows {
     }
 }
 
-/// A counter from one of its samples to a later one.
+/// A summary of consecutive samples of a counter.
 #[derive(Clone, Debug)]
 struct Stretch {
     first: Sample,
     last: Sample,
     count: u64,
-    /// What it had reached each time it began anew.
+    /// The sum of the counter's values just before each reset.
     lost: Sum,
 }
 
@@ -393,7 +384,7 @@ impl Stretch {
         Self { first: sample, last: sample, count: 1, lost: Sum::default() }
     }
 
-    /// Adds the stretch that follows.
+    /// Appends the span that follows this one.
     fn go_on(&mut self, next: &Self) {
         if next.first.value < self.last.value {
             self.lost.add(self.last.value);
@@ -403,9 +394,10 @@ impl Stretch {
         self.last = next.last;
     }
 
-    /// Increase per second in the window that ends at `at`, as `rate` of Prometheus: extrapolated to the window's
-    /// edges where they are no farther away than samples usually are apart, by half that distance otherwise, and never
-    /// back to below zero. Samples of a single moment have not risen.
+    /// Returns the per-second increase in the window that ends at `at`, like Prometheus's `rate`.
+    ///
+    /// The increase is extrapolated to a window edge if that is within about one average sample interval, and otherwise by half an
+    /// interval. It is never extrapolated back below zero. If all samples have the same timestamp, the rate is 0.
     fn rate(&self, at: i64, window: i64) -> f64 {
         let seconds = |from: i64, to: i64| to.saturating_sub(from) as f64 / 1e9;
         let sampled = seconds(self.first.timestamp, self.last.timestamp);

@@ -1,9 +1,9 @@
-//! Regular expressions as RE2 reads them, rewritten for a reader whose classes know all of Unicode: `\d`, `\s`, `\w`
-//! and `\b` are ASCII, a `{` that counts nothing is itself, `\Q..\E` quotes, and a class holds no other class.
+//! Translates RE2 syntax for the `regex-syntax` crate. In RE2, `\d`, `\s`, `\w` and `\b` are ASCII-only, a `{` that does not start a
+//! repetition is literal, `\Q..\E` quotes text, and character classes do not nest.
 //!
-//! What is no expression in either is left for the reader to refuse.
+//! Invalid expressions are passed through for `regex-syntax` to reject.
 
-/// The same expression for `regex-syntax`.
+/// Returns the equivalent expression in `regex-syntax` syntax.
 pub(super) fn rewritten(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut rest = pattern;
@@ -24,7 +24,7 @@ pub(super) fn rewritten(pattern: &str) -> String {
     out
 }
 
-/// Whether a text begins with `{2}`, `{2,}` or `{2,3}`.
+/// Returns true if `text` starts with a repetition such as `{2}`, `{2,}` or `{2,3}`.
 fn counts(text: &str) -> bool {
     let Some((inner, _)) = text[1..].split_once('}') else { return false };
     let (least, most) = inner.split_once(',').unwrap_or((inner, ""));
@@ -32,7 +32,7 @@ fn counts(text: &str) -> bool {
     !least.is_empty() && digits(least) && digits(most)
 }
 
-/// Writes what a text begins with, a backslash and what belongs to it, and gives what follows.
+/// Translates the escape sequence at the start of `text` and returns the remainder.
 fn escape<'a>(text: &'a str, in_class: bool, out: &mut String) -> &'a str {
     let Some(c) = text[1..].chars().next() else {
         out.push('\\');
@@ -54,7 +54,7 @@ fn escape<'a>(text: &'a str, in_class: bool, out: &mut String) -> &'a str {
         }
         c => {
             out.extend(['\\', c]);
-            // Of `\x{1F600}` and `\p{Greek}` the braces are a part.
+            // The braces in `\x{1F600}` and `\p{Greek}` are part of the escape.
             let length = if matches!(c, 'x' | 'p' | 'P') && rest.starts_with('{') { rest.find('}') } else { None };
             let (braces, rest) = rest.split_at(length.map_or(0, |length| length + 1));
             out.push_str(braces);
@@ -72,7 +72,7 @@ fn escape<'a>(text: &'a str, in_class: bool, out: &mut String) -> &'a str {
     rest
 }
 
-/// Writes the class that a text begins with, and gives what follows.
+/// Translates the character class at the start of `text` and returns the remainder.
 fn class<'a>(text: &'a str, out: &mut String) -> &'a str {
     let mut rest = &text[1..];
     out.push('[');
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn braces_quotes_and_classes_are_those_of_re2() {
+    fn braces_quotes_and_classes_follow_re2() {
         for (pattern, line, want) in [
             (r#"{"level":"error""#, r#"{"level":"error"}"#, true),
             (r"a{2}", "aa", true),
@@ -200,7 +200,7 @@ mod tests {
         }
 
         #[test]
-        fn expressions_without_any_of_it_stay_as_they_are(text in r"[a-c.*+?()|^$é]{0,20}") {
+        fn expressions_without_re2_specific_syntax_are_unchanged(text in r"[a-c.*+?()|^$é]{0,20}") {
             prop_assert_eq!(rewritten(&text), text);
         }
     }

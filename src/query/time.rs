@@ -1,10 +1,10 @@
-//! Times and durations as clients write them. The caller says what time it is.
+//! Parses the timestamps and durations in queries and request parameters.
 
 use super::error::QueryError;
 use crate::time::parse_rfc3339;
 
 const SECOND: i64 = 1_000_000_000;
-/// Longest first where one unit begins another.
+/// Each unit is listed before its prefixes.
 const UNITS: [(&str, i64); 11] = [
     ("ns", 1),
     ("us", 1_000),
@@ -19,7 +19,7 @@ const UNITS: [(&str, i64); 11] = [
     ("y", 365 * 86_400 * SECOND),
 ];
 
-/// A decimal number times `unit`, exact where it has no fraction below a nanosecond.
+/// Multiplies a decimal number by `unit`. The result is exact down to one nanosecond.
 fn scaled(number: &str, unit: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if whole.is_empty() && fraction.is_empty() {
@@ -40,7 +40,7 @@ fn scaled(number: &str, unit: i64) -> Option<i64> {
     whole.checked_mul(unit)?.checked_add(part)
 }
 
-/// Nanoseconds of `5m`, `1h30m`, `1234ms`, `1.5s`; `None` where the text is no duration.
+/// Parses a duration such as `5m`, `1h30m`, `1234ms` or `1.5s` into nanoseconds.
 pub fn duration(text: &str) -> Option<i64> {
     let mut rest = text;
     let mut total = 0_i64;
@@ -56,18 +56,18 @@ pub fn duration(text: &str) -> Option<i64> {
     (!text.is_empty()).then_some(total)
 }
 
-/// A duration parameter: as `duration`, or seconds as a decimal number; above zero.
+/// Parses a positive duration parameter, given as for `duration` or as decimal seconds.
 pub fn parse_duration(name: &str, text: &str) -> Result<i64, QueryError> {
     let found = duration(text).or_else(|| scaled(text, SECOND)).filter(|nanoseconds| *nanoseconds > 0);
     found.ok_or_else(|| QueryError::Parameter {
         name: name.to_owned(),
         value: text.to_owned(),
-        expected: "a duration above zero: 1234ms, 5m, or seconds as a decimal number".to_owned(),
+        expected: "a positive duration such as 1234ms or 5m, or seconds as a decimal number".to_owned(),
     })
 }
 
-/// A time parameter to nanoseconds since the Unix epoch: an integer of more than 10 digits is nanoseconds, other
-/// numbers are seconds, and RFC 3339 stands for itself.
+/// Parses a time parameter into nanoseconds since the Unix epoch. Accepts RFC 3339 and numbers. An integer with more than 10 digits is
+/// nanoseconds, and any other number is seconds.
 pub fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
     let number = || {
         let (sign, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_of_every_unit_are_read() {
+    fn durations_parse_in_every_unit() {
         assert_eq!(duration("1234ms"), Some(1_234_000_000));
         assert_eq!(duration("1h30m"), Some(5_400 * SECOND));
         assert_eq!(duration("1.5s"), Some(1_500_000_000));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_in_all_three_notations() {
+    fn timestamps_parse_in_all_three_formats() {
         let ns = 1_700_000_000_123_456_789;
         assert_eq!(parse_time("start", "1700000000123456789").unwrap(), ns);
         assert_eq!(parse_time("start", "1700000000.123456789").unwrap(), ns);

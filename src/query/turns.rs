@@ -1,99 +1,97 @@
-//! Whose turn it is: which query may work on the threads of a node, and which may take more of its memory.
+//! The query scheduler, which shares a node's worker threads and query memory among queries. It does no I/O and has no clock.
 //!
-//! A query is known by the time it has had and by what it holds. Who has had little goes first, so that one of a few milliseconds
-//! does not wait for those that run for a minute; every eighth turn goes to whoever waits longest, so that these come to an end as well.
+//! Queries that have used the least CPU time go first, so a short query does not wait behind long ones. Every eighth time slice goes to the
+//! longest-waiting query, so long queries do not starve.
 //!
-//! Memory has two parts. Of the common one a query may hold an eighth of what the others leave, so something is always left for
-//! the next. The other is for one query at a time that needs more: it can end, whatever the others hold, and then makes
-//! room for the next one. Who may hold no more gets no turn.
+//! Query memory is a shared pool and a reserve. A query may take an eighth of what other queries leave of the pool. One large query at a
+//! time may use the reserve, so it can always finish. A query at its memory limit is not scheduled.
 //!
-//! How much a read brings is known when it is over, and several may be on their way. What then finds no room is forgotten, and read
-//! again later: all together never hold more than there is.
+//! The size of a read is known only when it completes, and several reads may be in flight. A result that does not fit is discarded and read
+//! again later, so total memory stays within the limit.
 //!
-//! Of the queries that clients ask here so many run at once. One that has run for long gives way to one that has not, and
-//! goes on later. This file does not know what a turn is spent on, nor what time it is.
+//! The number of running client queries is limited. A long-running query is suspended in favor of a short one, and resumes later.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::QUERY_BYTES_MAX;
 
-/// A query holds at most one part of so many of the common memory that is left.
+/// A query's share is the free part of the shared pool divided by this.
 const SHARE: u64 = 8;
-/// So many quarters of the common memory are for what exceeds such a part while there is room; the rest is left for small ones.
+/// Queries may exceed their share until this many quarters of the shared pool are in use. The rest is kept for small queries.
 const EXCESS_QUARTERS: u64 = 3;
-/// One turn of so many goes to whoever waits longest.
+/// One in this many time slices goes to the longest-waiting query.
 const OLDEST_EVERY: u64 = 8;
-/// The time that the first class ends with, in microseconds; each further class has twice as much.
+/// The CPU time at which the first priority class ends, in microseconds. The threshold doubles with each class.
 const FIRST_CLASS_MICROS: u64 = 4_000;
-/// Below this class, which is 16 ms, a query has a place of its own beside those at work.
+/// Queries below this class (16 ms) may use one extra worker slot.
 const LIGHT: u32 = 3;
-/// From this class on, which is 64 ms, a query that runs gives way to one of a quarter of its time.
+/// From this class (64 ms) on, a running query is suspended in favor of one that has used a quarter of its CPU time.
 const GIVES_WAY: u32 = 5;
 
-/// What there is to share.
+/// The resources that the scheduler shares among queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// Turns at work at once, beside one of a query that has had little.
+    /// The number of worker slots, excluding the extra slot for short queries.
     pub places: usize,
-    /// Queries of clients that run at once.
+    /// The maximum number of running client queries.
     pub running: usize,
-    /// Bytes that all of them hold together.
+    /// The total memory for all queries.
     pub bytes: u64,
 }
 
 impl Bounds {
-    /// The most that one query may hold.
+    /// Returns the per-query memory limit.
     pub fn most(&self) -> u64 {
         (QUERY_BYTES_MAX as u64).min(self.bytes / 4 * 3)
     }
 }
 
-/// Who asks.
+/// The origin of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A client of this node. So many of them run at once.
+    /// A query from a client of this node. Only these count against the limit of running queries.
     Client,
-    /// Another node, for a client of its own: it runs there.
+    /// A read for another node, which has already admitted the query.
     Peer,
-    /// A tail. It has no end that could make room, so it never holds more than its part.
+    /// A tail. It never finishes, so it may not use the memory reserve.
     Tail,
 }
 
-/// Tells a query from all others.
+/// Identifies a query in the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Number(pub u64);
 
-/// Tells one wish of a query from all others; the smaller, the older.
+/// Identifies one scheduling request. Lower values are older.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
-/// What a query waits for.
+/// The reason why a query waits for the scheduler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wish {
-    /// To go on elsewhere: it needs no place here, but must be one of those that run.
+    /// Needs to be admitted as a running query, but needs no worker slot.
     Leave,
-    /// A place for new work.
+    /// Needs a worker slot for new work.
     Begin,
-    /// A place for work that was interrupted, which goes before new work of its class: it holds what it had read.
+    /// Needs a worker slot to resume paused work. This has priority over new work in the same class, because it already holds memory.
     GoOn,
 }
 
 #[derive(Debug)]
 struct Known {
     kind: Kind,
-    /// Whether it is one of those that run; only those of clients are counted.
+    /// Whether the query is admitted. Always true except for client queries.
     runs: bool,
-    /// Time at work so far, in microseconds.
+    /// The CPU time used so far, in microseconds.
     spent: u64,
-    /// Turns at work.
+    /// The number of active time slices.
     at_work: u64,
     held: u64,
-    /// What it read last and had to forget, in bytes; zero once it may read again.
+    /// The size in bytes of the last result that had to be discarded. Reset to zero when the query may read again.
     lacks: u64,
     wishes: Wishes,
 }
 
-/// What a query waits for, of each kind the oldest first.
+/// A query's pending requests by reason, oldest first.
 #[derive(Debug, Default)]
 struct Wishes {
     leave: VecDeque<Ticket>,
@@ -110,7 +108,7 @@ impl Wishes {
         }
     }
 
-    /// The oldest of each kind.
+    /// Returns the oldest request for each reason.
     fn first(&self) -> impl Iterator<Item = (Ticket, Wish)> {
         let first = |wishes: &VecDeque<Ticket>, wish| wishes.front().map(|ticket| (*ticket, wish));
         let (leave, go_on) = (first(&self.leave, Wish::Leave), first(&self.go_on, Wish::GoOn));
@@ -141,38 +139,36 @@ impl Wishes {
 }
 
 impl Known {
-    /// What it has had, in classes. A turn at work counts from its beginning: one query with many does not take all places while none
-    /// of them is over.
+    /// Returns the priority class, which grows logarithmically with CPU time. Active slices count from their start, so that one query
+    /// cannot take all worker slots before any of its slices ends.
     fn class(&self) -> u32 {
         u64::BITS - (self.spent / FIRST_CLASS_MICROS + self.at_work).leading_zeros()
     }
 }
 
-/// The queries of a node.
+/// The scheduling state of a node's queries.
 #[derive(Debug)]
 pub struct Turns {
     bounds: Bounds,
     queries: BTreeMap<Number, Known>,
-    /// Turns at work, and whose they are.
+    /// The active time slices and their queries.
     at_work: BTreeMap<Ticket, Number>,
-    /// The one that may hold more than its part.
+    /// The query that may use the memory reserve.
     large: Option<Number>,
-    /// What all queries hold.
+    /// The total memory held by all queries.
     held: u64,
-    /// Wishes of all queries.
+    /// The total number of pending requests.
     wishes: usize,
     numbered: u64,
     given: u64,
 }
 
 impl Turns {
-    /// No queries yet.
     pub fn new(bounds: Bounds) -> Self {
         let (queries, at_work) = (BTreeMap::new(), BTreeMap::new());
         Self { bounds, queries, at_work, large: None, held: 0, wishes: 0, numbered: 0, given: 0 }
     }
 
-    /// What there is to share.
     pub fn bounds(&self) -> Bounds {
         self.bounds
     }
@@ -182,7 +178,7 @@ impl Turns {
         self.numbered
     }
 
-    /// A query begins.
+    /// Registers a query.
     pub fn open(&mut self, kind: Kind) -> Number {
         let number = Number(self.number());
         let runs = kind != Kind::Client;
@@ -191,7 +187,7 @@ impl Turns {
         number
     }
 
-    /// Nothing of a query is left.
+    /// Removes a query and releases its memory.
     pub fn close(&mut self, query: Number) {
         if let Some(known) = self.queries.remove(&query) {
             self.held -= known.held;
@@ -200,7 +196,7 @@ impl Turns {
         self.large = self.large.filter(|large| *large != query);
     }
 
-    /// A query of a client has its answer: it runs no more, and holds what is not yet sent of it.
+    /// Marks a client query as finished. It no longer counts as running, but holds the memory of its unsent response.
     pub fn answered(&mut self, query: Number) {
         if let Some(known) = self.queries.get_mut(&query) {
             (known.kind, known.runs) = (Kind::Tail, true);
@@ -208,13 +204,13 @@ impl Turns {
         }
     }
 
-    /// How many queries of clients run, and how many wait.
+    /// Returns the number of running and queued client queries.
     pub fn clients(&self) -> (usize, usize) {
         let clients = self.queries.values().filter(|query| query.kind == Kind::Client);
         clients.fold((0, 0), |(run, wait), query| if query.runs { (run + 1, wait) } else { (run, wait + 1) })
     }
 
-    /// A query wants to go on.
+    /// Queues a scheduling request for a query.
     pub fn ask(&mut self, query: Number, wish: Wish) -> Ticket {
         let ticket = Ticket(self.number());
         if let Some(known) = self.queries.get_mut(&query) {
@@ -224,13 +220,13 @@ impl Turns {
         ticket
     }
 
-    /// A query does not wait any more.
+    /// Cancels a pending request.
     pub fn withdraw(&mut self, query: Number, ticket: Ticket) {
         let known = self.queries.get_mut(&query);
         self.wishes -= usize::from(known.is_some_and(|known| known.wishes.remove(ticket)));
     }
 
-    /// A turn is over; it took so many microseconds.
+    /// Ends a time slice and charges its duration to the query.
     pub fn end(&mut self, ticket: Ticket, micros: u64) {
         let known = self.at_work.remove(&ticket).and_then(|query| self.queries.get_mut(&query));
         if let Some(known) = known {
@@ -239,14 +235,15 @@ impl Turns {
         }
     }
 
-    /// A query waited so long for something to come: what it has had counts for less.
+    /// Subtracts time spent waiting for new records from the query's CPU time.
     pub fn rested(&mut self, query: Number, micros: u64) {
         if let Some(known) = self.queries.get_mut(&query) {
             known.spent = known.spent.saturating_sub(micros);
         }
     }
 
-    /// A query has read so many bytes more. Where they find no room it must forget them, and may go on once they do.
+    /// Tries to reserve `more` bytes for data that a query has read. If this returns false, the query must discard the data, and is not
+    /// scheduled until the data fits.
     #[must_use]
     pub fn take(&mut self, query: Number, more: u64) -> bool {
         let (part, common) = (self.part(), self.common());
@@ -266,7 +263,7 @@ impl Turns {
         fits
     }
 
-    /// What a query holds has changed.
+    /// Adjusts a query's memory without checking limits.
     pub fn hold(&mut self, query: Number, more: u64, less: u64) {
         if let Some(known) = self.queries.get_mut(&query) {
             let held = known.held.saturating_add(more).saturating_sub(less);
@@ -276,32 +273,32 @@ impl Turns {
         }
     }
 
-    /// The bytes that a query holds.
+    /// Returns the bytes held by a query.
     pub fn held_by(&self, query: Number) -> u64 {
         self.queries.get(&query).map_or(0, |known| known.held)
     }
 
-    /// The bytes that all queries hold.
+    /// Returns the bytes held by all queries.
     pub fn held(&self) -> u64 {
         self.held
     }
 
-    /// Whether any query waits, for whatever it is.
+    /// Returns true if any request is pending.
     pub fn are_wished_for(&self) -> bool {
         self.wishes > 0
     }
 
-    /// Whether any other query waits.
+    /// Returns true if any other query has a pending request.
     pub fn do_others_wish(&self, query: Number) -> bool {
         self.wishes > self.queries.get(&query).map_or(0, |known| known.wishes.len())
     }
 
-    /// Whether a query must wait until others give back what they hold.
+    /// Returns true if the query must wait for others to release memory.
     pub fn lacks_room(&self, query: Number) -> bool {
         self.queries.get(&query).is_some_and(|known| !self.has_room(self.part(), query, known))
     }
 
-    /// Whether a query may take more, where one may hold this part.
+    /// Returns true if the query may take more memory, given the current share `part`.
     fn has_room(&self, part: u64, query: Number, known: &Known) -> bool {
         let is_large = self.large == Some(query);
         if known.lacks == 0 {
@@ -310,28 +307,28 @@ impl Turns {
         (is_large || known.kind == Kind::Tail) && self.held + known.lacks <= self.bounds.bytes
     }
 
-    /// Whether any query waits for others to give back what they hold.
+    /// Returns true if any query is waiting for memory.
     pub fn is_short(&self) -> bool {
         let part = self.part();
         self.queries.iter().any(|(number, known)| !known.wishes.is_empty() && !self.has_room(part, *number, known))
     }
 
-    /// What a query may hold of the common memory, now.
+    /// Returns the current per-query share of the shared pool.
     fn part(&self) -> u64 {
         self.common().saturating_sub(self.beside_large()) / SHARE
     }
 
-    /// The memory that is not for the large one.
+    /// Returns the size of the shared pool.
     fn common(&self) -> u64 {
         self.bounds.bytes - self.bounds.most()
     }
 
-    /// What all others hold than the large one.
+    /// Returns the memory held by all queries except the one that uses the reserve.
     fn beside_large(&self) -> u64 {
         self.held - self.large.map_or(0, |large| self.held_by(large))
     }
 
-    /// The large one makes room for the next as soon as it will take no more, and what it holds has room beside the others.
+    /// Frees the reserve once its query has finished and its remaining memory fits in the shared pool.
     fn step_down(&mut self) {
         let Some(known) = self.large.and_then(|large| self.queries.get(&large)) else { return };
         if known.kind == Kind::Tail && known.held <= self.part().saturating_sub(known.held / SHARE) {
@@ -339,8 +336,8 @@ impl Turns {
         }
     }
 
-    /// The next that may go on, if any: call it until there is none. Where it has a place, it is told for how many microseconds it
-    /// works on though others wait.
+    /// Grants the next request, if any. Call this until it returns `None`. A grant of a worker slot includes the number of microseconds
+    /// that the slice may run while others wait.
     pub fn give(&mut self) -> Option<(Ticket, Option<u64>)> {
         if self.wishes == 0 {
             return None;
@@ -360,7 +357,7 @@ impl Turns {
         Some((ticket, Some(known.spent.max(FIRST_CLASS_MICROS))))
     }
 
-    /// Of the wishes that can be granted the one that is.
+    /// Picks the highest-priority request that can be granted.
     fn choose(&self) -> Option<(Ticket, Wish, Number)> {
         let part = self.part();
         let may = |(number, known): &(&Number, &Known)| known.runs && self.has_room(part, **number, known);
@@ -380,8 +377,8 @@ impl Turns {
         granted.min_by_key(key).map(|(_, ticket, wish, number)| (ticket, wish, number))
     }
 
-    /// Lets queries run that wait for it, those first that have had little. Where all places are taken, one that stands still for
-    /// want of room gives way to one that does not, and one that has had much to one that has had far less.
+    /// Admits queued client queries, least CPU time first. At the limit of running queries, makes space by suspending one that is blocked
+    /// on memory or has used far more CPU time.
     fn let_run(&mut self) {
         loop {
             let part = self.part();
@@ -414,7 +411,7 @@ impl Turns {
         }
     }
 
-    /// Where nobody is the large one, it is the one that has waited longest for room.
+    /// If the reserve is free, assigns it to the query that has waited longest for memory.
     fn let_be_large(&mut self) {
         if self.large.is_some() {
             return;
@@ -428,7 +425,7 @@ impl Turns {
         self.large = waiting.min().map(|(_, number)| number);
     }
 
-    /// What the query has had, in classes, that has had least of those that wait for a place alone.
+    /// Returns the lowest class among the queries that are waiting only for a worker slot.
     pub fn least_waiting(&self) -> Option<u32> {
         let part = self.part();
         let may = |(number, known): &(&Number, &Known)| {
@@ -437,7 +434,7 @@ impl Turns {
         self.queries.iter().filter(may).map(|(_, known)| known.class()).min()
     }
 
-    /// The turn that should be interrupted for a query of this class, which has had far less and finds no place, if any.
+    /// Returns the time slice to preempt for a waiting query of `class`: one whose query has used far more CPU time, if any.
     pub fn in_the_way(&self, class: u32) -> Option<Ticket> {
         let heavier = self.at_work.iter().filter_map(|(ticket, number)| {
             let of = self.queries.get(number).map_or(0, Known::class);
@@ -456,14 +453,14 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const BOUNDS: Bounds = Bounds { places: 2, running: 4, bytes: 128 * MIB };
 
-    /// Asks for a place and says whether it was given.
+    /// Requests a worker slot and returns the ticket if it is granted.
     fn begins(turns: &mut Turns, query: Number) -> Option<Ticket> {
         let ticket = turns.ask(query, Wish::Begin);
         let given = std::iter::from_fn(|| turns.give()).any(|(given, _)| given == ticket);
         given.then_some(ticket)
     }
 
-    /// A query that has had so many milliseconds.
+    /// Opens a query that has used `millis` of CPU time.
     fn having_had(turns: &mut Turns, millis: u64) -> Number {
         let query = turns.open(Kind::Client);
         let ticket = begins(turns, query).unwrap();
@@ -472,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_had_little_goes_first_and_has_a_place_beside_all_others() {
+    fn a_short_query_goes_first_and_gets_an_extra_worker_slot() {
         let mut turns = Turns::new(BOUNDS);
         let heavy: Vec<Number> = (0..4).map(|_| having_had(&mut turns, 500)).collect();
         let at_work = [begins(&mut turns, heavy[0]).unwrap(), begins(&mut turns, heavy[1]).unwrap()];
@@ -481,7 +478,7 @@ mod tests {
         assert!(turns.in_the_way(same).is_none());
         let light = turns.open(Kind::Client);
         let beside = begins(&mut turns, light).unwrap();
-        assert_eq!(turns.clients(), (4, 1), "one of the heavy ones gave way");
+        assert_eq!(turns.clients(), (4, 1), "one long query is suspended");
         let next = turns.ask(light, Wish::Begin);
         assert_eq!(turns.give(), None);
         let least = turns.least_waiting().unwrap();
@@ -491,14 +488,14 @@ mod tests {
         turns.end(beside, 10);
         turns.end(next, 10);
         turns.close(light);
-        assert!(turns.give().is_some(), "the one that waited for a place goes on");
+        assert!(turns.give().is_some(), "the query that waited for a worker slot continues");
         turns.ask(heavy[3], Wish::Leave);
-        assert!(turns.give().is_some(), "so does the one that gave way");
+        assert!(turns.give().is_some(), "the suspended query continues");
         assert_eq!(turns.clients(), (4, 0));
     }
 
     #[test]
-    fn a_query_that_only_waits_for_itself_holds_up_nobody() {
+    fn a_query_does_not_count_its_own_requests_as_other_waiters() {
         let mut turns = Turns::new(Bounds { places: 1, running: 4, bytes: 1 << 30 });
         let (one, other) = (turns.open(Kind::Client), turns.open(Kind::Peer));
         turns.ask(one, Wish::Begin);
@@ -511,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_longest_has_a_turn_now_and_then() {
+    fn the_longest_waiting_query_does_not_starve() {
         let mut turns = Turns::new(Bounds { places: 1, ..BOUNDS });
         let heavy = having_had(&mut turns, 5_000);
         let light = [having_had(&mut turns, 20), having_had(&mut turns, 20)];
@@ -527,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn one_query_may_take_all_that_one_may_and_leaves_room_for_others() {
+    fn a_large_query_uses_the_reserve_and_leaves_memory_for_small_ones() {
         let mut turns = Turns::new(BOUNDS);
         assert_eq!(BOUNDS.most(), QUERY_BYTES_MAX as u64);
         let [large, other] = [(); 2].map(|()| turns.open(Kind::Client));
@@ -541,16 +538,16 @@ mod tests {
         assert!(begins(&mut turns, small).is_some());
         turns.end(first, 1);
         turns.answered(large);
-        assert_eq!(turns.give(), None, "what is not sent yet is held");
+        assert_eq!(turns.give(), None, "the unsent response still holds the reserve");
         turns.hold(large, 0, 57 * MIB);
-        assert!(turns.give().is_some(), "the rest has room beside the others");
+        assert!(turns.give().is_some(), "the remainder fits in the shared pool");
         turns.close(large);
         turns.close(other);
         assert_eq!(turns.held(), MIB);
     }
 
     #[test]
-    fn a_tail_never_has_what_is_kept_for_one_that_ends() {
+    fn a_tail_never_uses_the_reserve() {
         let mut turns = Turns::new(BOUNDS);
         let tail = turns.open(Kind::Tail);
         turns.hold(tail, 20 * MIB, 0);
@@ -560,12 +557,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_and_finds_no_room_is_read_again_by_the_large_one() {
+    fn a_read_that_does_not_fit_is_retried_once_the_reserve_is_free() {
         let mut turns = Turns::new(BOUNDS);
         let [first, second, third] = [(); 3].map(|()| turns.open(Kind::Client));
-        assert!((0..13).all(|_| turns.take(first, 4 * MIB)), "the first is the large one in the end");
+        assert!((0..13).all(|_| turns.take(first, 4 * MIB)), "the first query ends up using the reserve");
         assert!((0..12).all(|_| turns.take(second, 4 * MIB)));
-        assert!(!turns.take(second, 4 * MIB) && turns.lacks_room(second), "the rest is for small ones");
+        assert!(!turns.take(second, 4 * MIB) && turns.lacks_room(second), "the rest of the pool is kept for small queries");
         assert!(turns.take(third, MIB) && !turns.lacks_room(third));
         let again = turns.ask(second, Wish::Leave);
         assert_eq!(turns.give(), None);
@@ -578,7 +575,7 @@ mod tests {
     struct Reads {
         at_once: usize,
         turns: u64,
-        /// What each turn of each read brings.
+        /// The bytes that each read produces per time slice.
         bytes: u64,
         millis: u64,
     }
@@ -591,13 +588,12 @@ mod tests {
     }
 
     proptest! {
-        /// Every query comes to an end or to the most that one may hold, however many there are and whatever they read, and together
-        /// they never hold more than there is.
+        /// For any workload, every query finishes or hits the per-query memory limit, and total memory stays within the limit.
         #[test]
-        fn all_come_to_an_end_within_the_memory(queries in arb_queries(), running in 1_usize..6, scarce: bool) {
+        fn all_queries_finish_within_the_memory_limit(queries in arb_queries(), running in 1_usize..6, scarce: bool) {
             let bytes = if scarce { 16 * MIB } else { BOUNDS.bytes };
             let mut turns = Turns::new(Bounds { running, bytes, ..BOUNDS });
-            // Whose read waits, and how many turns it has left.
+            // For each pending read: its query, its workload and its remaining time slices.
             let mut waiting: BTreeMap<Ticket, (Number, Reads, u64)> = BTreeMap::new();
             for reads in queries {
                 let query = turns.open(Kind::Client);
@@ -611,7 +607,7 @@ mod tests {
                 }
                 prop_assert!(turns.clients().0 <= running && at_work.len() <= BOUNDS.places + 1);
                 let ticket = at_work.pop_front();
-                prop_assert!(ticket.is_some(), "nobody goes on: {turns:?}");
+                prop_assert!(ticket.is_some(), "the scheduler is deadlocked: {turns:?}");
                 let ticket = ticket.unwrap();
                 let read = waiting.remove(&ticket);
                 turns.end(ticket, read.map_or(0, |(_, reads, _)| reads.millis * 1_000));

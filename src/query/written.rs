@@ -1,7 +1,7 @@
-//! An answer's JSON, written in pieces as its reader takes them. What was written is let go of, so an answer takes less and less
-//! memory on its way out.
+//! Incremental JSON encoding of query responses. Chunks are encoded as the client reads them and encoded items are freed, so a response
+//! uses less memory as it is sent.
 //!
-//! Everything that users sent is escaped as JSON; nothing of it is interpreted.
+//! All user data is JSON-escaped and never interpreted.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,41 +18,41 @@ use super::pipeline::shown_name;
 use super::plan::Points;
 use crate::label::Labels;
 
-/// What is left to be written of an answer.
+/// Encodes a response chunk by chunk.
 #[derive(Debug)]
 pub struct Written {
-    /// What comes before the next item.
+    /// The text to write before the next item.
     before: String,
     items: Items,
-    /// What comes after the last item; taken once it is written.
+    /// The text to write after the last item. `None` once it has been written.
     end: Option<String>,
     held: usize,
 }
 
-/// The items of an answer that are left.
+/// The items that remain to be encoded.
 #[derive(Debug)]
 pub(super) enum Items {
-    /// None: the answer is short, and was written at once.
+    /// No items, for a short response that is encoded up front.
     Nothing,
-    /// Records by stream, and whether each is the first of its stream.
+    /// Records grouped by stream, each with a flag that marks the first of its stream.
     Records(Encoding, IntoIter<(bool, AnswerRecord)>),
     Matrix(Points, IntoIter<Series>),
     Vector(i64, IntoIter<(Labels, f64)>),
     Texts(IntoIter<String>),
     Sets(IntoIter<Labels>),
-    /// Records by offset, in a list.
+    /// Records read by offset, as a JSON array.
     Offsets(IntoIter<AnswerRecord>),
-    /// Records by offset, a line each.
+    /// Records read by offset, as newline-delimited JSON.
     Lines(IntoIter<AnswerRecord>),
 }
 
-/// A value as JSON.
+/// Encodes a value as a JSON string.
 pub(super) fn text(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("texts and numbers into memory")
+    serde_json::to_string(value).expect("encoding JSON to memory cannot fail")
 }
 
 fn write(value: &impl Serialize, into: &mut Vec<u8>) {
-    serde_json::to_writer(into, value).expect("texts and numbers into memory");
+    serde_json::to_writer(into, value).expect("encoding JSON to memory cannot fail");
 }
 
 fn series_bytes(series: &Series) -> usize {
@@ -73,17 +73,17 @@ impl Written {
         Self { held: text.len(), ..Self::new(text, Items::Nothing, String::new()) }
     }
 
-    /// What is left takes about so many bytes.
+    /// Estimates the memory used by the remaining items.
     pub fn bytes(&self) -> usize {
         self.held
     }
 
-    /// Whether all of it is written.
+    /// Returns true if the whole response has been encoded.
     pub fn is_done(&self) -> bool {
         self.end.is_none()
     }
 
-    /// Writes on until the piece has so many bytes or nothing is left. No item is cut.
+    /// Encodes whole items until the chunk has at least `bytes` bytes or the response ends.
     pub fn piece(&mut self, bytes: usize) -> Vec<u8> {
         let mut piece = Vec::new();
         while piece.len() < bytes {
@@ -102,19 +102,19 @@ impl Written {
                 }
             }
         }
-        // It may wait for its reader for long.
+        // Release the spare capacity, because the chunk may wait a long time for a slow client.
         piece.shrink_to_fit();
         piece
     }
 
-    /// Writes all that is left.
+    /// Encodes the rest of the response.
     pub fn rest(mut self) -> Vec<u8> {
         self.piece(usize::MAX)
     }
 }
 
 impl Items {
-    /// Records by stream: each stream once, sorted by labels.
+    /// Groups records by stream, with streams sorted by labels.
     pub(super) fn records(records: Vec<AnswerRecord>, encoding: Encoding) -> Self {
         let mut order: Vec<(Shown<'_>, usize)> =
             records.iter().enumerate().map(|(at, record)| (stream(record, encoding), at)).collect();
@@ -122,7 +122,7 @@ impl Items {
         let first = |at: usize| at == 0 || order[at - 1].0 != order[at].0;
         let order: Vec<(bool, usize)> = (0..order.len()).map(|at| (first(at), order[at].1)).collect();
         let mut records: Vec<Option<AnswerRecord>> = records.into_iter().map(Some).collect();
-        let take = |(first, at): (bool, usize)| (first, records[at].take().expect("each stands once in the order"));
+        let take = |(first, at): (bool, usize)| (first, records[at].take().expect("each index appears once"));
         Self::Records(encoding, order.into_iter().map(take).collect::<Vec<_>>().into_iter())
     }
 
@@ -150,7 +150,7 @@ impl Items {
         }
     }
 
-    /// Writes one item; answers what it had taken in memory, and what stands between it and the next.
+    /// Encodes one item. Returns the memory it freed and the separator to write before the next item.
     fn write_next(&mut self, into: &mut Vec<u8>) -> Option<(usize, &'static str)> {
         let bytes = match self {
             Self::Nothing => return None,
@@ -160,7 +160,7 @@ impl Items {
                     open_stream(&stream(&record, *encoding), into);
                 }
                 write_value(&record, *encoding, into);
-                // A stream ends before the first record of the next one.
+                // Close the stream if the next record starts a new one.
                 let ends = records.as_slice().first().is_none_or(|(first, _)| *first);
                 if ends {
                     into.extend_from_slice(b"]}");
@@ -203,11 +203,11 @@ impl Items {
     }
 }
 
-/// Names and values as they are shown.
+/// Label names and values as they appear in a response.
 type Shown<'a> = BTreeMap<Cow<'a, str>, &'a str>;
 
-/// The metadata of a record: a field with the name of one of its stream's labels goes by `name_extracted`. What is empty is
-/// left out, as in labels.
+/// Returns a record's metadata. A field that collides with a stream label gets the suffix `_extracted`. Empty values are omitted, as for
+/// labels.
 fn metadata(record: &AnswerRecord) -> Shown<'_> {
     let mut shown = Shown::new();
     for (name, value) in &record.metadata {
@@ -221,7 +221,7 @@ fn parsed(record: &AnswerRecord) -> impl Iterator<Item = (Cow<'_, str>, &str)> {
     record.parsed.iter().map(|(name, value)| (Cow::from(name), value.as_str()))
 }
 
-/// The stream that a record is shown in.
+/// Returns the labels of the response stream that a record belongs to.
 fn stream(record: &AnswerRecord, encoding: Encoding) -> Shown<'_> {
     let mut stream: Shown<'_> = record.labels.iter().map(|(name, value)| (Cow::from(name), value)).collect();
     if encoding == Encoding::Folded {
@@ -237,7 +237,7 @@ fn open_stream(stream: &Shown<'_>, into: &mut Vec<u8>) {
     into.extend_from_slice(b",\"values\":[");
 }
 
-/// Writes a record as one of the values of its stream.
+/// Writes a record as an element of its stream's `values`.
 fn write_value(record: &AnswerRecord, encoding: Encoding, into: &mut Vec<u8>) {
     let time = record.timestamp.to_string();
     match encoding {
@@ -250,7 +250,7 @@ fn write_value(record: &AnswerRecord, encoding: Encoding, into: &mut Vec<u8>) {
     }
 }
 
-/// A stream for each run of its records, so that all records together keep their order.
+/// Encodes one stream object per run of consecutive records with the same labels, which preserves the overall order.
 pub(super) fn runs(records: &[AnswerRecord], encoding: Encoding) -> String {
     let mut runs = Vec::new();
     let mut last: Option<Shown<'_>> = None;
@@ -270,10 +270,10 @@ pub(super) fn runs(records: &[AnswerRecord], encoding: Encoding) -> String {
     if last.is_some() {
         runs.extend_from_slice(b"]}");
     }
-    String::from_utf8(runs).expect("JSON of texts is text")
+    String::from_utf8(runs).expect("encoded JSON is valid UTF-8")
 }
 
-/// What is shown beside a line.
+/// The third element of a value in the categorized encoding.
 #[derive(Serialize)]
 struct Beside<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -282,20 +282,20 @@ struct Beside<'a> {
     metadata: Option<Shown<'a>>,
 }
 
-/// A series with its points.
+/// One series of a matrix result.
 struct Line<'a>(Points, &'a Series);
 
-/// A series at one time.
+/// One series of a vector result.
 #[derive(Serialize)]
 struct Single<M> {
     metric: M,
     value: Sample,
 }
 
-/// A time in seconds, with milliseconds where there are some, and a number.
+/// A timestamp and a value. The timestamp is encoded in seconds with millisecond precision.
 pub(super) struct Sample(pub(super) i64, pub(super) f64);
 
-/// A number as Prometheus writes it.
+/// A sample value, encoded as a string as in Prometheus.
 struct Number(f64);
 
 impl Serialize for Line<'_> {
@@ -327,7 +327,7 @@ impl Serialize for Sample {
 
 impl Serialize for Number {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Counts are whole, and written faster as such.
+        // Counts are integers, which are faster to format.
         let whole = self.0 as i64;
         if self.0 > 0.0 && self.0 < 1e15 && whole as f64 == self.0 {
             serializer.collect_str(&whole)
@@ -339,7 +339,7 @@ impl Serialize for Number {
     }
 }
 
-/// Pairs as a JSON object, in their order.
+/// Encodes pairs as a JSON object, preserving their order.
 struct Object<I>(I);
 
 impl<'a, I: Iterator<Item = (&'a str, &'a str)> + Clone> Serialize for Object<I> {
@@ -348,7 +348,7 @@ impl<'a, I: Iterator<Item = (&'a str, &'a str)> + Clone> Serialize for Object<I>
     }
 }
 
-/// One record by offset.
+/// A record read by offset.
 struct ByOffset<'a>(&'a AnswerRecord);
 
 impl Serialize for ByOffset<'_> {
@@ -401,7 +401,7 @@ mod tests {
         shown.iter().map(|(name, value)| (name.clone(), Value::from(value.as_str()))).collect()
     }
 
-    /// The stream and the value of a record, by the words of Loki's documentation.
+    /// Returns the expected stream and value of a record, according to Loki's documentation.
     fn told(record: &AnswerRecord, encoding: Encoding) -> (BTreeMap<String, String>, Value) {
         let mut stream: BTreeMap<String, String> =
             record.labels.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -425,13 +425,13 @@ mod tests {
         if !parsed.is_empty() {
             beside["parsed"] = object(&parsed);
         }
-        value.as_array_mut().expect("it is one").push(beside);
+        value.as_array_mut().expect("the value is an array").push(beside);
         (stream, value)
     }
 
     proptest! {
         #[test]
-        fn pieces_of_any_size_are_the_json_of_the_whole(
+        fn chunks_of_any_size_concatenate_to_the_whole_response(
             records in prop::collection::vec(arb_record(), 0..9),
             categorized: bool,
             missing: bool,
@@ -448,7 +448,7 @@ mod tests {
             let whole = answer.to_json(encoding, Took::default());
             let read: Value = serde_json::from_slice(&whole).unwrap();
             prop_assert_eq!(&read["data"]["result"], &streams);
-            // The same names in the same order, and nothing between them.
+            // Keys are sorted and there is no whitespace.
             prop_assert_eq!(String::from_utf8(whole.clone()).unwrap(), read.to_string());
             let (mut written, mut pieces) = (answer.written(encoding, Took::default()), Vec::new());
             while !written.is_done() {
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_answer_is_written_in_the_order_of_names() {
+    fn every_result_type_is_written_with_sorted_keys() {
         let points = Points { start: 0, step: 1_500_000_000, count: 2 };
         let labels = || Labels::new([("b", "\"2"), ("a", "1")]);
         let series = || Series { labels: labels(), points: vec![(0, 1.0), (1, f64::NEG_INFINITY)] };

@@ -1,5 +1,5 @@
-//! A tree as text. `Display` writes LogQL that parses to the same tree, wherever a text can say it: a `!=` or `!~` line
-//! filter cannot stand right behind a name of `drop` or `keep`.
+//! Formats the syntax tree as LogQL. The output parses back to the same tree, with one exception that LogQL cannot express: a `!=` or `!~`
+//! line filter directly after a label name in `drop` or `keep`.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use super::{
     LineFilter, LogExpr, Matcher, Matching, MetricExpr, Needle, RangeExpr, Stage, Unwrap,
 };
 
-/// A string as LogQL reads it back.
+/// Formats a LogQL string literal.
 struct Quoted<'a>(&'a str);
 
 impl fmt::Display for Quoted<'_> {
@@ -29,7 +29,7 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// A number as LogQL reads it back.
+/// Formats a LogQL number literal.
 struct Real(f64);
 
 impl fmt::Display for Real {
@@ -39,7 +39,7 @@ impl fmt::Display for Real {
     }
 }
 
-/// Nanoseconds as LogQL reads them back: `1h30m`.
+/// Formats nanoseconds as a LogQL duration, such as `1h30m`.
 pub(in crate::query) struct Span(pub(in crate::query) i64);
 
 impl fmt::Display for Span {
@@ -70,7 +70,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// Bytes as LogQL reads them back, in the largest unit that leaves no fraction: `20KB`.
+/// Formats bytes as a LogQL size, such as `20KB`, in the largest unit that divides the value.
 pub(in crate::query) struct Size(pub(in crate::query) u64);
 
 impl fmt::Display for Size {
@@ -89,7 +89,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// Things with commas between them.
+/// Formats a comma-separated list.
 struct Listed<'a, T>(&'a [T]);
 
 impl<T: fmt::Display> fmt::Display for Listed<'_, T> {
@@ -133,7 +133,7 @@ impl fmt::Display for Extraction {
     }
 }
 
-/// Words that begin a stage where they stand right behind `|`.
+/// Keywords that start a stage when they directly follow `|`.
 pub(in crate::query) const STAGES: [&str; 11] = [
     "json",
     "logfmt",
@@ -149,7 +149,7 @@ pub(in crate::query) const STAGES: [&str; 11] = [
 ];
 
 impl LabelFilter {
-    /// The label that is written first, unless a parenthesis is.
+    /// Returns the label name that the formatted filter starts with, or `None` if it starts with a parenthesis.
     fn first_name(&self) -> Option<&str> {
         match self {
             Self::Text(Matcher { name, .. })
@@ -169,7 +169,7 @@ impl LabelFilter {
     }
 }
 
-/// A label filter behind `|`, where a label may not look like a stage.
+/// Formats a label filter after `|`, in parentheses if its first label is a stage keyword.
 struct Piped<'a>(&'a LabelFilter);
 
 impl fmt::Display for Piped<'_> {
@@ -198,7 +198,7 @@ impl fmt::Display for LabelFilter {
     }
 }
 
-/// With parentheses where they are needed.
+/// Formats a value, in parentheses if the flag is set.
 struct Enclosed<'a, T>(bool, &'a T);
 
 impl<T: fmt::Display> fmt::Display for Enclosed<'_, T> {
@@ -208,7 +208,7 @@ impl<T: fmt::Display> fmt::Display for Enclosed<'_, T> {
 }
 
 impl BinaryOp {
-    /// Its sides with the parentheses that keep them what they are: powers bind to the right, all else to the left.
+    /// Parenthesizes the operands as needed. `^` is right-associative, and all other operators are left-associative.
     fn enclosed<'a>(
         self,
         left: &'a MetricExpr,
@@ -359,7 +359,7 @@ impl fmt::Display for MetricExpr {
             Self::Binary { op, bool_modifier, matching, cardinality, left, right } => {
                 let bool_modifier = if *bool_modifier { " bool" } else { "" };
                 let (left, right) = op.enclosed(left, right);
-                // What many sides may be follows a list of labels, also an empty one.
+                // `group_left` and `group_right` must follow `on` or `ignoring`, even if the label list is empty.
                 let bare = *matching == Matching::Ignoring(Vec::new()) && *cardinality != Cardinality::OneToOne;
                 let ignoring = if bare { " ignoring ()" } else { "" };
                 write!(f, "{left} {}{bool_modifier}{ignoring}{matching}{cardinality} {right}", op.as_str())

@@ -1,4 +1,4 @@
-//! Vector aggregations: series become fewer, or come in an order. NaN is the last in every order.
+//! Vector aggregations and sorting. NaN sorts last in both directions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ fn groups(grouping: &Grouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Seri
     groups
 }
 
-/// All values of a group with the member they are of, by points.
+/// Returns all samples of a group as (point, series index, value), sorted by point.
 fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
     let of = |(member, series): (usize, &Series)| {
         series.points.iter().map(|(point, value)| (*point, member, *value)).collect::<Vec<_>>()
@@ -27,7 +27,7 @@ fn by_points(members: &[Series]) -> Vec<(u32, usize, f64)> {
     values
 }
 
-/// One series for each group.
+/// Aggregates each group into one series.
 pub(super) fn aggregated(op: AggregateOp, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
     let group = |(labels, members): (Labels, Vec<Series>)| {
         let values = by_points(&members);
@@ -38,7 +38,7 @@ pub(super) fn aggregated(op: AggregateOp, grouping: &Grouping, series: Vec<Serie
     groups(grouping, series).into_iter().map(group).collect()
 }
 
-/// Of at least one value.
+/// Aggregates the values, of which there must be at least one.
 fn fold(op: AggregateOp, values: impl ExactSizeIterator<Item = f64>) -> f64 {
     let count = values.len() as f64;
     match op {
@@ -59,7 +59,7 @@ fn fold(op: AggregateOp, values: impl ExactSizeIterator<Item = f64>) -> f64 {
         | AggregateOp::Bottomk
         | AggregateOp::ApproxTopk
         | AggregateOp::Sort
-        | AggregateOp::SortDesc => unreachable!("these leave series as they are"),
+        | AggregateOp::SortDesc => unreachable!("these functions select or sort series instead of aggregating them"),
     }
 }
 
@@ -73,8 +73,8 @@ fn order(descending: bool, a: f64, b: f64) -> Ordering {
     }
 }
 
-/// At each point the `count` largest or smallest values of each group, in their series. Of equal ones the series with
-/// the smaller labels stays.
+/// Implements `topk` and `bottomk`: keeps the `count` largest or smallest values of each group at each point. Ties go to the series whose
+/// labels sort first.
 pub(super) fn extreme(count: u32, largest: bool, grouping: &Grouping, series: Vec<Series>) -> Vec<Series> {
     let mut kept = Vec::new();
     for mut members in groups(grouping, series).into_values() {
@@ -93,7 +93,7 @@ pub(super) fn extreme(count: u32, largest: bool, grouping: &Grouping, series: Ve
     kept
 }
 
-/// Series of one point in the order of their values, and of their labels where those are equal.
+/// Sorts single-point series by value, then by labels.
 pub(super) fn sorted(mut series: Vec<Series>, descending: bool) -> Vec<Series> {
     let value = |series: &Series| series.points.first().map_or(f64::NAN, |(_, value)| *value);
     series.sort_by(|a, b| order(descending, value(a), value(b)).then_with(|| a.labels.cmp(&b.labels)));

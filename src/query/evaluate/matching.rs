@@ -1,7 +1,7 @@
-//! Operators between two vectors: which series of both sides meet, and what becomes of their labels.
+//! Vector matching for binary operators.
 //!
-//! Series meet where they share the labels that `on` names, or all that `ignoring` does not name. One of them must then
-//! be alone on its side at a point; set operators have no such rule.
+//! Series match if they agree on the labels listed in `on`, or on all labels not listed in `ignoring`. At each point, one side of a match
+//! group must have at most one series. Set operators have no such restriction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::query::ast::{BinaryOp, Cardinality, Grouping, Matching};
 use crate::query::error::{QueryError, Side};
 use crate::query::scan::grouped;
 
-/// The series of both sides that meet.
+/// The left and right series of one match group.
 #[derive(Default)]
 struct Group {
     left: Vec<Series>,
@@ -33,7 +33,7 @@ fn groups(matching: &Matching, left: Vec<Series>, right: Vec<Series>) -> BTreeMa
     groups
 }
 
-/// `and`, `or`, `unless`.
+/// Applies `and`, `or` or `unless`.
 pub(super) fn set(op: BinaryOp, matching: &Matching, left: Vec<Series>, right: Vec<Series>) -> Vec<Series> {
     let points = |series: &[Series]| -> BTreeSet<u32> {
         series.iter().flat_map(|series| &series.points).map(|(point, _)| *point).collect()
@@ -61,16 +61,16 @@ pub(super) fn set(op: BinaryOp, matching: &Matching, left: Vec<Series>, right: V
         | BinaryOp::Divide
         | BinaryOp::Modulo
         | BinaryOp::Power
-        | BinaryOp::Compare(_) => unreachable!("these are no sets"),
+        | BinaryOp::Compare(_) => unreachable!("not a set operator"),
     };
     let series = groups(matching, left, right).into_values().flat_map(group);
-    united(series).expect("series with the same labels are in one group, and there never at one point")
+    united(series).expect("series with the same labels are in one group and never share a point")
 }
 
-/// The side whose series are alone, by points.
+/// The "one" side of a match group, indexed by point.
 struct Alone<'a> {
     series: &'a [Series],
-    /// Point, index of the series, value.
+    /// (point, series index, value), sorted by point.
     values: Vec<(u32, usize, f64)>,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Alone<'a> {
     }
 }
 
-/// Arithmetic and comparisons.
+/// Applies an arithmetic or comparison operator to two vectors.
 pub(super) fn matched(
     operation: Operation,
     matching: &Matching,
@@ -145,7 +145,7 @@ fn one_to_one(
     Ok(some(vec![Series { labels, points }]).pop())
 }
 
-/// What becomes of one series of the side with many: a series for each that it meets over time.
+/// Evaluates one series of the "many" side. Returns a series for each "one" series that it matches over time.
 fn many_to_one(
     many: &Series,
     alone: &Alone<'_>,
@@ -163,7 +163,7 @@ fn many_to_one(
     found.into_values().collect()
 }
 
-/// The labels of one series, with some of another's; those that the other does not have go.
+/// Returns `labels` with the `included` labels copied from `from`. Those that `from` lacks are removed.
 fn with(labels: &Labels, included: &[String], from: &Labels) -> Labels {
     let own = labels.iter();
     let other = included.iter().map(|name| (name.as_str(), from.get(name).unwrap_or("")));

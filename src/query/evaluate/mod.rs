@@ -1,7 +1,6 @@
-//! A metric expression over the series of its range expressions, point by point.
+//! Evaluates a metric expression, given the series of its range aggregations.
 //!
-//! Every point stands for itself: what a series is matched with, or whether it is among the largest, is decided anew
-//! at each. Points without a value are left out. This file does not know where series come from.
+//! Each point is evaluated independently, including vector matching and `topk` selection. Points without a value are omitted.
 
 mod aggregate;
 mod matching;
@@ -14,31 +13,28 @@ use super::error::QueryError;
 use super::plan::Points;
 use crate::label::Labels;
 
-/// A series of numbers.
+/// A labeled time series.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
-    /// What tells it apart.
     pub labels: Labels,
-    /// Point and value, ascending; points without a value are left out.
+    /// Point indexes and values, in ascending order. Points without a value are omitted.
     pub points: Vec<(u32, f64)>,
 }
 
-/// What a metric expression is.
+/// The result of evaluating a metric expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// The same number at every point.
     Scalar(f64),
-    /// Series with at least a point each, no two of them with the same labels: sorted by labels, or at an instant by
-    /// what `sort` says.
+    /// Non-empty series with distinct labels. They are sorted by labels, unless an instant query uses `sort`.
     Vector(Vec<Series>),
 }
 
-/// When an expression is evaluated.
+/// Evaluates metric expressions at a set of points.
 #[derive(Clone, Copy, Debug)]
 pub struct When {
-    /// The points.
     pub points: Points,
-    /// Whether the one point is asked for as such.
+    /// Whether this is an instant query, which has a single point.
     pub instant: bool,
 }
 
@@ -47,19 +43,18 @@ fn no_labels() -> Labels {
 }
 
 impl When {
-    /// The same number at every point.
+    /// Returns an unlabeled series with the same value at every point.
     pub fn constant(&self, number: f64) -> Series {
         Series { labels: no_labels(), points: (0..self.points.count).map(|point| (point, number)).collect() }
     }
 
-    /// Evaluates an expression; `ranges` are the series of its range expressions from left to right, sorted by labels.
+    /// Evaluates an expression. `ranges` yields the series of its range aggregations from left to right, each sorted by labels.
     ///
     /// # Errors
-    /// Where series cannot be matched one by one, or would no longer be told apart; `QueryError::Parse` where the
-    /// expression of `label_replace` does not compile.
+    /// If vector matching is ambiguous or produces duplicate series. `QueryError::Parse` if the regex of `label_replace` is invalid.
     ///
     /// # Panics
-    /// Where `ranges` are fewer than the expression has, or the expression is none that the parser gives.
+    /// If `ranges` has too few items, or the expression could not have come from the parser.
     pub fn evaluate(
         &self,
         expr: &MetricExpr,
@@ -68,7 +63,7 @@ impl When {
         match expr {
             MetricExpr::Number(number) => Ok(Value::Scalar(*number)),
             MetricExpr::Vector(number) => Ok(Value::Vector(vec![self.constant(*number)])),
-            MetricExpr::Range(_) => Ok(Value::Vector(some(ranges.next().expect("one of each range expression")))),
+            MetricExpr::Range(_) => Ok(Value::Vector(some(ranges.next().expect("each range aggregation has a result")))),
             MetricExpr::Aggregate { op, parameter, grouping, inner } => {
                 let series = vector(self.evaluate(inner, ranges)?);
                 Ok(Value::Vector(match op {
@@ -120,16 +115,16 @@ impl When {
 fn vector(value: Value) -> Vec<Series> {
     match value {
         Value::Vector(series) => series,
-        Value::Scalar(_) => unreachable!("the parser refuses a number where series are needed"),
+        Value::Scalar(_) => unreachable!("the parser rejects a scalar where a vector is required"),
     }
 }
 
-/// Those with a point.
+/// Removes the series that have no points.
 fn some(series: Vec<Series>) -> Vec<Series> {
     series.into_iter().filter(|series| !series.points.is_empty()).collect()
 }
 
-/// An operator between numbers.
+/// A binary operator with its `bool` modifier.
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     op: BinaryOp,
@@ -137,30 +132,30 @@ struct Operation {
 }
 
 impl Operation {
-    /// Of two numbers of series: a comparison that does not hold leaves nothing, one that holds the left number.
+    /// Applies the operator to two samples. Without `bool`, a comparison returns the left value if true and `None` if false.
     fn number(self, left: f64, right: f64) -> Option<f64> {
         Some(match self.op {
             BinaryOp::Add => left + right,
             BinaryOp::Subtract => left - right,
             BinaryOp::Multiply => left * right,
-            // As Loki documents it, unlike Prometheus.
+            // Follows Loki's documentation, which differs from Prometheus.
             BinaryOp::Divide if right == 0.0 => f64::NAN,
             BinaryOp::Divide => left / right,
             BinaryOp::Modulo => left % right,
             BinaryOp::Power => left.powf(right),
             BinaryOp::Compare(compare) if self.as_bool => f64::from(u8::from(compare.holds(&left, &right))),
             BinaryOp::Compare(compare) => return compare.holds(&left, &right).then_some(left),
-            BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => unreachable!("the parser keeps sets to series"),
+            BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => unreachable!("the parser allows set operators only between vectors"),
         })
     }
 
-    /// The same where only the right side is of a series: a comparison that holds leaves the right number.
+    /// Like `number`, for a scalar on the left and a sample on the right. A true comparison returns the right value.
     fn number_of_right(self, left: f64, right: f64) -> Option<f64> {
         let filters = matches!(self.op, BinaryOp::Compare(_)) && !self.as_bool;
         self.number(left, right).map(|number| if filters { right } else { number })
     }
 
-    /// Of two scalars: a comparison is 0 or 1.
+    /// Applies the operator to two scalars. A comparison returns 0 or 1.
     fn scalar(self, left: f64, right: f64) -> f64 {
         Self { as_bool: true, ..self }.number(left, right).unwrap_or(f64::NAN)
     }
@@ -179,10 +174,10 @@ fn map(mut series: Vec<Series>, apply: impl Fn(f64) -> Option<f64>) -> Vec<Serie
     some(series)
 }
 
-/// Series with the same labels as one, sorted by labels.
+/// Merges series that have the same labels, and sorts the result by labels.
 ///
 /// # Errors
-/// The labels of two that have a value at the same point.
+/// Returns the labels of two such series if they have a value at the same point.
 fn united(all: impl Iterator<Item = Series>) -> Result<Vec<Series>, Labels> {
     let mut united: BTreeMap<Labels, Vec<(u32, f64)>> = BTreeMap::new();
     for Series { labels, points } in all {

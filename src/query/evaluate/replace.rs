@@ -1,4 +1,4 @@
-//! `label_replace`: a label is written from what an expression captures of another.
+//! The `label_replace` function, which sets a label from the regex captures of another label.
 
 use regex_automata::meta::Regex;
 
@@ -7,15 +7,15 @@ use crate::label::Labels;
 use crate::query::error::QueryError;
 use crate::query::pattern::value_regex;
 
-/// A part of a replacement.
+/// A part of a replacement string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ReplacementPiece {
     Text(String),
-    /// A capture; `None`: of a group that the expression does not have.
+    /// A capture group index, or `None` if the regex has no such group.
     Group(Option<usize>),
 }
 
-/// What `label_replace` does to one series.
+/// A compiled `label_replace` call.
 pub(super) struct Replace<'a> {
     to: &'a str,
     from: &'a str,
@@ -23,8 +23,8 @@ pub(super) struct Replace<'a> {
     parts: Vec<ReplacementPiece>,
 }
 
-/// `$name`, `${name}`, `$1` and `${1}` are captures, `$$` is a dollar sign, and so is a `$` that begins nothing. Without
-/// braces a name is as long as it can be: `$1x` is the group named `1x`.
+/// Parses a replacement string. `$name`, `${name}`, `$1` and `${1}` are captures. `$$`, and a `$` not followed by a name, are a literal
+/// dollar sign. Without braces the longest name is used, so `$1x` is the group named `1x`.
 fn parts(replacement: &str, group: impl Fn(&str) -> Option<usize>) -> Vec<ReplacementPiece> {
     let is_word = |c: char| c == '_' || c.is_alphanumeric();
     let mut parts = Vec::new();
@@ -56,7 +56,7 @@ fn parts(replacement: &str, group: impl Fn(&str) -> Option<usize>) -> Vec<Replac
 }
 
 impl<'a> Replace<'a> {
-    /// A parse error where the expression does not compile.
+    /// Returns a parse error if the regex is invalid.
     pub(super) fn new(to: &'a str, replacement: &str, from: &'a str, regex: &str) -> Result<Self, QueryError> {
         let regex = value_regex(regex)?;
         let group = |name: &str| {
@@ -67,8 +67,7 @@ impl<'a> Replace<'a> {
         Ok(Self { to, from, regex, parts })
     }
 
-    /// The series with its label written, or as it was where the expression does not match. An empty value removes the
-    /// label.
+    /// Sets the label, or returns the series unchanged if the regex does not match. An empty value removes the label.
     pub(super) fn apply(&self, series: Series) -> Series {
         let value = series.labels.get(self.from).unwrap_or("");
         let mut captures = self.regex.create_captures();
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn captures_are_written_as_go_expands_them() {
+    fn captures_expand_as_in_go() {
         for (value, replacement, regex, expected) in [
             ("a:c", "$1", "(.*):.*", Some("a")),
             ("a:c", "$name", "(?P<name>.*):(?P<version>.*)", Some("a")),

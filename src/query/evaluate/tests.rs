@@ -1,10 +1,10 @@
-//! Tables of what expressions give, mostly the examples of the documentation of Loki and Prometheus.
+//! Table tests for metric expressions, mostly examples from the Loki and Prometheus documentation.
 
 use super::*;
 use crate::query::ast::Expr;
 use crate::query::parser;
 
-/// Labels as `a=1,b=2`, values by point; NaN stands for a point without a value.
+/// A test series: labels as `a=1,b=2`, and values by point. NaN marks a missing value.
 type Given = (&'static str, &'static [f64]);
 
 const NONE: f64 = f64::NAN;
@@ -19,9 +19,9 @@ fn series((labels, values): &Given) -> Series {
 fn evaluated(text: &str, instant: bool, ranges: &[&[Given]]) -> Result<Value, QueryError> {
     let count = ranges.iter().flat_map(|range| range.iter()).map(|(_, values)| values.len()).max().unwrap_or(1);
     let points = Points { start: 0, step: 1, count: count as u32 };
-    // `X` and `Y` are range expressions.
+    // `X` and `Y` are placeholders for range aggregations.
     let text = text.replace('X', "count_over_time({x=\"x\"}[1s])").replace('Y', "count_over_time({y=\"y\"}[1s])");
-    let Expr::Metric(expr) = parser::parse(&text).unwrap() else { panic!("{text} is a metric") };
+    let Expr::Metric(expr) = parser::parse(&text).unwrap() else { panic!("{text} is not a metric query") };
     let mut ranges = ranges.iter().map(|range| range.iter().map(series).collect::<Vec<_>>());
     When { points, instant }.evaluate(&expr, &mut ranges)
 }
@@ -39,7 +39,7 @@ fn refuses(text: &str, ranges: &[&[Given]]) -> String {
 }
 
 fn scalar(text: &str) -> f64 {
-    let Ok(Value::Scalar(value)) = evaluated(text, true, &[]) else { panic!("{text} is a scalar") };
+    let Ok(Value::Scalar(value)) = evaluated(text, true, &[]) else { panic!("{text} is not a scalar") };
     value
 }
 
@@ -53,7 +53,7 @@ const ERRORS: &[Given] = &[
 const REQUESTS: &[Given] = &[("method=del", &[34.0]), ("method=get", &[600.0]), ("method=post", &[120.0])];
 
 #[test]
-fn numbers_are_computed_as_written() {
+fn evaluates_scalar_expressions() {
     for (text, expected) in [
         ("1 + 1", 2.0),
         ("1 + 2 / 4", 1.5),
@@ -70,7 +70,7 @@ fn numbers_are_computed_as_written() {
 }
 
 #[test]
-fn a_number_is_applied_to_every_point() {
+fn a_scalar_is_applied_to_every_point() {
     let given: &[Given] = &[("a=1", &[1.0, NONE, 3.0]), ("a=2", &[4.0, 5.0, 6.0])];
     gives("X * 2", &[given], &[("a=1", &[2.0, NONE, 6.0]), ("a=2", &[8.0, 10.0, 12.0])]);
     gives("12 / X", &[given], &[("a=1", &[12.0, NONE, 4.0]), ("a=2", &[3.0, 2.4, 2.0])]);
@@ -79,7 +79,7 @@ fn a_number_is_applied_to_every_point() {
 }
 
 #[test]
-fn a_comparison_filters_and_with_bool_is_zero_or_one() {
+fn a_comparison_filters_and_with_bool_returns_zero_or_one() {
     let given: &[Given] = &[("a=1", &[1.0, NONE, 3.0]), ("a=2", &[4.0, 5.0, 6.0])];
     gives("X > 3", &[given], &[("a=2", &[4.0, 5.0, 6.0])]);
     gives("X >= 3", &[given], &[("a=1", &[NONE, NONE, 3.0]), ("a=2", &[4.0, 5.0, 6.0])]);
@@ -92,7 +92,7 @@ fn a_comparison_filters_and_with_bool_is_zero_or_one() {
 }
 
 #[test]
-fn vectors_meet_by_their_labels() {
+fn vectors_are_matched_by_labels() {
     gives("X / Y", &[ERRORS, REQUESTS], &[]);
     let of_500: &[Given] = &[ERRORS[1], ERRORS[3]];
     gives("X / ignoring(code) Y", &[of_500, REQUESTS], &[("method=get", &[0.04]), ("method=post", &[0.05])]);
@@ -126,17 +126,17 @@ fn group_left_and_group_right_take_labels_from_the_one_side() {
     ];
     gives("X * on(user) group_left(org) Y", &[events, costs], expected);
     gives("X * on(user) group_right(org) Y", &[costs, events], expected);
-    // The one side changes over time, and what it does not have goes.
+    // The "one" side changes over time, and included labels that it lacks are removed.
     let one: &[Given] = &[("a=1,o=x", &[1.0, NONE]), ("a=1", &[NONE, 2.0])];
     let many: &[Given] = &[("a=1,b=1,o=old", &[1.0, 1.0])];
     let expected: &[Given] = &[("a=1,b=1", &[NONE, 2.0]), ("a=1,b=1,o=x", &[1.0])];
     gives("X * on(a) group_left(o) Y", &[many, one], expected);
-    // A comparison keeps the number of the left side, whichever side is many.
+    // A comparison keeps the left value, even with `group_right`.
     gives("X < on(a) group_right Y", &[&[("a=1", &[1.0])], &[("a=1,b=1", &[2.0])]], &[("a=1,b=1", &[1.0])]);
 }
 
 #[test]
-fn what_does_not_meet_one_to_one_is_refused() {
+fn ambiguous_vector_matches_are_rejected() {
     let refused = refuses("X / on(method) group_left Y", &[REQUESTS, ERRORS]);
     assert_eq!(
         refused,
@@ -150,13 +150,13 @@ fn what_does_not_meet_one_to_one_is_refused() {
     let many: &[Given] = &[("a=1,b=1", &[1.0]), ("a=1,b=2", &[1.0])];
     let refused = refuses("X * on(a) group_left(b) Y", &[many, &[("a=1,b=3", &[1.0])]]);
     assert_eq!(refused, "multiple matches for labels: grouping labels must ensure unique matches");
-    // At different points they do not meet.
+    // Series that have no point in common do not conflict.
     let many: &[Given] = &[("a=1,b=1", &[1.0, NONE]), ("a=1,b=2", &[NONE, 2.0])];
     gives("X * on(a) Y", &[many, &[("a=1", &[3.0, 4.0])]], &[("a=1", &[3.0, 8.0])]);
 }
 
 #[test]
-fn sets_are_made_point_by_point() {
+fn set_operators_apply_at_each_point() {
     let left: &[Given] = &[("a=1", &[1.0, 1.0, NONE]), ("a=2", &[2.0, 2.0, 2.0])];
     let right: &[Given] = &[("a=1", &[5.0, NONE, 5.0]), ("a=3", &[6.0, 6.0, 6.0])];
     gives("X and Y", &[left, right], &[("a=1", &[1.0])]);
@@ -171,7 +171,7 @@ fn sets_are_made_point_by_point() {
 }
 
 #[test]
-fn aggregations_make_one_series_of_each_group() {
+fn aggregations_return_one_series_per_group() {
     let given: &[Given] = &[("app=a,pod=1", &[2.0, 1.0]), ("app=a,pod=2", &[4.0, NONE]), ("app=b,pod=3", &[INF, NONE])];
     for (op, a, b) in [
         ("sum", [6.0, 1.0], INF),
@@ -198,7 +198,7 @@ fn aggregations_make_one_series_of_each_group() {
 }
 
 #[test]
-fn the_largest_and_smallest_are_found_at_each_point() {
+fn topk_and_bottomk_select_at_each_point() {
     let given: &[Given] =
         &[("a=1,g=x", &[1.0, 9.0]), ("a=2,g=x", &[2.0, 2.0]), ("a=3,g=y", &[3.0, NONE]), ("a=4,g=y", &[3.0, 1.0])];
     let expected: &[Given] =
@@ -215,7 +215,7 @@ fn the_largest_and_smallest_are_found_at_each_point() {
 }
 
 #[test]
-fn nan_is_the_last_in_every_order() {
+fn nan_sorts_last_in_both_directions() {
     // 1 / 0 is NaN.
     let given: &[Given] = &[("a=1", &[0.0]), ("a=2", &[1.0]), ("a=3", &[2.0])];
     gives("topk(2, 1 / X)", &[given], &[("a=2", &[1.0]), ("a=3", &[0.5])]);
@@ -224,16 +224,16 @@ fn nan_is_the_last_in_every_order() {
     gives("max(1 / X)", &[given], &[("", &[1.0])]);
     gives("count(1 / X)", &[given], &[("", &[3.0])]);
     gives("1 / X > 0", &[given], &[("a=2", &[1.0]), ("a=3", &[0.5])]);
-    let Ok(Value::Vector(found)) = evaluated("sum(1 / X)", false, &[given]) else { panic!("a vector") };
+    let Ok(Value::Vector(found)) = evaluated("sum(1 / X)", false, &[given]) else { panic!("expected a vector") };
     assert!(found[0].points[0].1.is_nan());
     for sort in ["sort", "sort_desc"] {
-        let Ok(Value::Vector(found)) = evaluated(&format!("{sort}(1 / X)"), true, &[given]) else { panic!("a vector") };
+        let Ok(Value::Vector(found)) = evaluated(&format!("{sort}(1 / X)"), true, &[given]) else { panic!("expected a vector") };
         assert_eq!(found[2].labels, series(&given[0]).labels, "{sort}");
     }
 }
 
 #[test]
-fn values_are_sorted_at_an_instant_alone() {
+fn sorting_applies_only_to_instant_queries() {
     let given: &[Given] = &[("a=1", &[2.0]), ("a=2", &[3.0]), ("a=3", &[1.0]), ("a=4", &[2.0])];
     let order = |text: &str, instant| match evaluated(text, instant, &[given]) {
         Ok(Value::Vector(series)) => series.iter().map(|series| series.labels.get("a").unwrap().to_owned()).collect(),
@@ -246,13 +246,13 @@ fn values_are_sorted_at_an_instant_alone() {
 }
 
 #[test]
-fn a_label_is_replaced_where_the_expression_matches() {
+fn label_replace_changes_only_series_that_match() {
     let given: &[Given] = &[("job=api,service=a:c", &[1.0]), ("job=api,service=none", &[2.0])];
     let expected: &[Given] = &[("job=api,service=a:c,foo=a", &[1.0]), ("job=api,service=none", &[2.0])];
     gives("label_replace(X, \"foo\", \"$1\", \"service\", \"(.*):.*\")", &[given], expected);
     let refused = refuses("label_replace(X, \"service\", \"\", \"job\", \".*\")", &[given]);
     assert_eq!(refused, "vector cannot contain metrics with the same labelset: {job=\"api\"}");
-    // At different points they become one series.
+    // Series that have no point in common are merged.
     let apart: &[Given] = &[("a=1", &[1.0, NONE]), ("a=2", &[NONE, 2.0])];
     gives("label_replace(X, \"a\", \"\", \"a\", \".*\")", &[apart], &[("", &[1.0, 2.0])]);
 }

@@ -1,8 +1,8 @@
-//! Fields of records, found by looking: metadata, what `| json` finds in a line, or where the line is no JSON what
-//! `| logfmt` finds. Of each field the type that fits all its values, how many different ones there are, and how a query gets at it.
+//! Field detection. Samples records for structured metadata and for the fields that `| json` extracts, or `| logfmt` if the line is not
+//! JSON. Reports each field's type, cardinality and parser.
 //!
-//! Values are counted as hashes, so that parts of shards add up without carrying the texts; the texts themselves are
-//! kept where one field's values are asked for. A field with the name of a label goes by `name_extracted`.
+//! Cardinality is counted with hashes, so shard results can be merged without sending the values. The values are kept only if those of one
+//! field are requested. A field that collides with a label gets the suffix `_extracted`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +16,17 @@ use crate::query::ast::{LogExpr, Stage};
 use crate::query::pipeline::{ERROR, ERROR_DETAILS, Origin, Pipeline, Record, json_paths};
 use crate::query::time::duration;
 
-/// Fields of the newest records in [start, end).
+/// A request for the fields of the newest records in [start, end).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FieldsQuery {
-    /// Which records.
     pub logs: LogExpr,
-    /// The beginning, included.
     pub start: i64,
-    /// The end, not included.
     pub end: i64,
-    /// Most records to look at in each shard.
+    /// The maximum number of records to sample per shard.
     pub line_limit: u32,
-    /// Most fields, or values, of the answer.
+    /// The maximum number of fields or values in the response.
     pub limit: u32,
-    /// The field whose values are asked for; `None`: all fields, without values.
+    /// The field whose values are requested. If `None`, all fields are returned without values.
     pub field: Option<String>,
 }
 
@@ -50,31 +47,29 @@ pub enum FieldKind {
     String,
 }
 
-/// A field as one shard found it.
+/// A field detected by one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundField {
-    /// Its name.
     pub label: String,
-    /// The type of its values.
     pub kind: FieldKind,
-    /// Whether it was met in JSON lines.
+    /// Whether it was seen in JSON lines.
     pub json: bool,
-    /// Whether it was met in logfmt lines.
+    /// Whether it was seen in logfmt lines.
     pub logfmt: bool,
-    /// Where it stands in JSON lines.
+    /// Its path in JSON lines.
     pub path: Vec<String>,
-    /// xxh3 of each value.
+    /// The xxh3 hash of each distinct value.
     pub hashes: BTreeSet<u64>,
-    /// The values, where they are asked for.
+    /// The distinct values, if requested.
     pub values: BTreeSet<String>,
 }
 
-/// Units of bytes, as they are written after a number, in lower case.
+/// Recognized size units, in lower case.
 const BYTE_UNITS: [&str; 16] =
     ["b", "kb", "mb", "gb", "tb", "pb", "eb", "kib", "mib", "gib", "tib", "pib", "eib", "k", "ki", "mi"];
 
 impl FieldKind {
-    /// As Loki's clients know it.
+    /// Returns the type name used by Loki's API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Int => "int",
@@ -86,7 +81,7 @@ impl FieldKind {
         }
     }
 
-    /// The narrowest type of one value.
+    /// Returns the narrowest type of a value.
     pub fn of(value: &str) -> Self {
         let number = |text: &str| text.bytes().any(|byte| byte.is_ascii_digit()) && text.parse::<f64>().is_ok();
         let digits = value.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -106,7 +101,7 @@ impl FieldKind {
         }
     }
 
-    /// The narrowest type of values of both.
+    /// Returns the narrowest type that includes both.
     fn or(self, other: Self) -> Self {
         let number = |kind| matches!(kind, Self::Int | Self::Float);
         if self == other {
@@ -119,7 +114,7 @@ impl FieldKind {
     }
 }
 
-/// Where a value was met.
+/// Where a field value was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Metadata,
@@ -128,16 +123,15 @@ enum Source {
     Stage,
 }
 
-/// The stages that look into lines.
+/// The compiled parsers used for detection.
 pub struct Parsers {
     json: Pipeline,
     logfmt: Pipeline,
 }
 
 impl Parsers {
-    /// Ready to run.
     pub fn new() -> Self {
-        let one = |stage: Stage| Pipeline::new(&[stage]).expect("there is nothing in it to refuse");
+        let one = |stage: Stage| Pipeline::new(&[stage]).expect("a parser without arguments always compiles");
         let logfmt = Stage::Logfmt { strict: false, keep_empty: false, fields: Vec::new() };
         Self { json: one(Stage::Json(Vec::new())), logfmt: one(logfmt) }
     }
@@ -149,7 +143,7 @@ impl Default for Parsers {
     }
 }
 
-/// Fields, of records and of parts of shards.
+/// Accumulates detected fields from records or from partial results.
 #[derive(Debug)]
 pub struct FieldSet {
     limit: u32,
@@ -160,23 +154,22 @@ pub struct FieldSet {
 }
 
 impl FieldSet {
-    /// Nothing found yet.
     pub fn new(query: &FieldsQuery) -> Self {
         let (limit, field) = (query.limit, query.field.clone());
         Self { limit, field, fields: BTreeMap::new(), hashes: 0, bytes: 0 }
     }
 
-    /// The most fields, or values, that are answered.
+    /// Returns the maximum number of fields or values in the response.
     pub fn limit(&self) -> u32 {
         self.limit
     }
 
-    /// About what it takes in memory.
+    /// Estimates the memory used.
     pub fn bytes(&self) -> usize {
         self.bytes + self.hashes * 32
     }
 
-    /// Looks at one record.
+    /// Detects the fields of one record.
     pub fn read(&mut self, parsers: &Parsers, stream: &Labels, metadata: &[(&str, &str)], line: &str) {
         let record = Record { timestamp: 0, line, labels: stream, metadata };
         let json = line.trim_start().starts_with('{').then(|| parsers.json.run(&record)).flatten();
@@ -192,7 +185,7 @@ impl FieldSet {
         }
     }
 
-    /// Looks at what stages found in a line.
+    /// Adds the labels that the query's own pipeline extracted from a line.
     pub fn read_parsed(&mut self, found: &[(String, String)], line: &str) {
         let found = found.iter().filter(|(name, _)| ![ERROR, ERROR_DETAILS].contains(&name.as_str()));
         found.for_each(|(name, value)| self.meet(name, value, line, Source::Stage));
@@ -222,11 +215,11 @@ impl FieldSet {
             }
             return;
         }
-        let held = self.fields.get_mut(&found.label).expect("it is there");
+        let held = self.fields.get_mut(&found.label).expect("the key was checked above");
         held.kind = held.kind.or(found.kind);
         held.json |= found.json;
         held.logfmt |= found.logfmt;
-        // Several paths may have one name: the first of them in order, whichever record came first.
+        // Several paths can flatten to the same name. Keep the smallest, so that the result does not depend on record order.
         if held.path.is_empty() || (!found.path.is_empty() && found.path < held.path) {
             held.path = found.path;
         }
@@ -247,7 +240,7 @@ impl FieldSet {
         found.into_iter().for_each(|field| self.take(field));
     }
 
-    /// What travels.
+    /// Returns the partial result.
     pub fn found(self) -> Vec<FoundField> {
         self.fields.into_values().collect()
     }
@@ -267,7 +260,7 @@ impl FieldSet {
     }
 }
 
-/// Where the value of a label stands in the JSON of a line.
+/// Returns the JSON path in `line` that produces `label`.
 fn path_of(label: &str, line: &str) -> Vec<String> {
     let mut paths = json_paths(line);
     let name = label.strip_suffix("_extracted").filter(|_| !paths.contains_key(label)).unwrap_or(label);
@@ -302,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn values_have_the_narrowest_type_that_fits() {
+    fn detects_the_narrowest_type_of_a_value() {
         let kinds: [(&str, FieldKind); 12] = [
             ("12", FieldKind::Int),
             ("-3", FieldKind::Int),
@@ -325,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_json_and_logfmt_lines_and_metadata_are_found() {
+    fn detects_json_logfmt_and_metadata_fields() {
         let json = looked(
             None,
             &[r#"{"status": 200, "app": "b", "req": {"user-id": "u1"}, "list": [1]}"#, r#"{"status": 404}"#],
@@ -344,13 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn values_of_one_field_are_listed_sorted() {
+    fn the_values_of_a_field_are_sorted() {
         let set = looked(Some("user"), &["user=b x=1", "user=a x=2", "user=b", r#"{"user":"c"}"#]);
         assert_eq!(set.values(), ["a", "b", "c"]);
     }
 
     #[test]
-    fn parts_add_up_in_any_order() {
+    fn partial_results_merge_in_any_order() {
         let parts = [
             looked(None, &["a=1 b=x"]).found(),
             looked(None, &["a=2.5"]).found(),

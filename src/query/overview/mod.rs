@@ -1,8 +1,7 @@
-//! What a client asks before it asks for records: how much there is, of which labels and fields, and in which patterns.
+//! Overview queries, which summarize logs instead of returning them: index stats, volume, detected labels and fields, and patterns.
 //!
-//! The questions travel to the shards as an [`OverviewWant`], what a shard found comes back as an [`OverviewFound`], and
-//! [`Overseen`] makes one answer of all parts, in whatever order they come. What Loki's clients expect is its HTTP API
-//! (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>). This room does not know how a shard is read.
+//! Shards receive an [`OverviewWant`] and return an [`OverviewFound`]. [`Overseen`] merges these in any order. Responses follow Loki's HTTP
+//! API (<https://grafana.com/docs/loki/latest/reference/loki-http-api/>).
 
 pub mod detected;
 pub mod patterns;
@@ -26,29 +25,29 @@ use detected::{FieldSet, FieldsQuery, FoundField};
 use patterns::{FoundPattern, Miner, PatternsQuery};
 use volume::{FoundVolume, Volume, VolumeBy, VolumeQuery};
 
-/// What a label set or a field takes beside its texts, generously.
+/// A conservative estimate of the memory used by a label set or field, excluding its strings.
 const ITEM_BYTES: usize = 128;
 
-/// A question of a client.
+/// An overview query.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Overview {
-    /// How many streams, blocks, records and bytes there are.
+    /// The total number of streams, chunks, records and bytes.
     Stats(VolumeQuery),
-    /// Bytes of each series, the largest first, at most so many.
+    /// Bytes per series, largest first, with the maximum number of series.
     Volume(VolumeQuery, u32),
-    /// The same over time.
+    /// Like `Volume`, per time step.
     VolumeRange(VolumeQuery, u32),
-    /// Labels and how many values each has.
+    /// Label names and their cardinality.
     Labels(StreamsQuery),
-    /// Fields of the newest records.
+    /// The fields detected in the newest records.
     Fields(FieldsQuery),
-    /// Values of one of them.
+    /// The values of one detected field.
     Values(FieldsQuery),
-    /// What lines have in common.
+    /// Common line patterns.
     Patterns(PatternsQuery),
 }
 
-/// What is asked of one shard.
+/// The shard operation for an overview query.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OverviewWant {
     /// Bytes and records.
@@ -59,7 +58,7 @@ pub enum OverviewWant {
     Patterns(PatternsQuery),
 }
 
-/// What one shard found.
+/// One shard's partial result for an overview query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OverviewFound {
     /// Bytes and records.
@@ -70,92 +69,84 @@ pub enum OverviewFound {
     Patterns(Vec<FoundPattern>),
 }
 
-/// A field as an answer shows it.
+/// A detected field in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its name.
     pub label: String,
-    /// Of what type all its values are.
+    /// The narrowest type that fits all of its values.
     pub kind: detected::FieldKind,
-    /// Different values that were met.
+    /// The number of distinct values seen.
     pub cardinality: usize,
-    /// The parsers that give it; none where it is metadata.
+    /// The parsers that extract it. Empty for structured metadata.
     pub parsers: Vec<&'static str>,
-    /// Where it stands in a JSON line; empty where it was not met in one.
+    /// Its path in JSON lines. Empty if it was not seen in one.
     pub path: Vec<String>,
 }
 
-/// What is answered, where it is neither records nor numbers of series.
+/// The result of an overview query, except for volume queries, which return series.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Overviewed {
-    /// Streams, blocks, records, bytes.
     Stats {
-        /// Label sets.
+        /// The number of distinct label sets.
         streams: usize,
-        /// Batches and blocks.
+        /// The number of batches and blocks.
         chunks: u64,
-        /// Records.
+        /// The number of records.
         entries: u64,
-        /// Bytes of lines and metadata.
+        /// The size of the lines and metadata.
         bytes: u64,
     },
-    /// Labels and how many values each has, sorted.
+    /// Sorted label names with their cardinality.
     Labels(Vec<(String, usize)>),
-    /// Fields sorted by name, and the most there may be.
+    /// Fields sorted by name, and the requested limit.
     Fields(Vec<Field>, u32),
-    /// Sorted values, and the most there may be.
+    /// Sorted values, and the requested limit.
     Values(Vec<String>, u32),
     /// Patterns, the most frequent first.
     Patterns(Points, Vec<patterns::Pattern>),
 }
 
-/// What an answer about volume is to be.
+/// The parameters of a volume query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct VolumeParameters<'a> {
-    /// The beginning, included.
+    /// Inclusive.
     pub start: i64,
-    /// The end, not included.
+    /// Exclusive.
     pub end: i64,
-    /// Between two steps; only over time.
+    /// The time step. Used only if `ranged` is set.
     pub step: Option<i64>,
-    /// Whether it is asked for over time.
+    /// Whether to return the volume per time step.
     pub ranged: bool,
-    /// Most series.
+    /// The maximum number of series.
     pub limit: Option<u64>,
-    /// Names of labels with commas between them; by default those of the selector.
+    /// Comma-separated label names to group by. Defaults to the labels in the selector.
     pub target: Option<&'a str>,
-    /// Whether series are names of labels rather than their values.
+    /// Whether to aggregate by label name instead of by label value.
     pub by_labels: bool,
 }
 
-/// What an answer about fields is to be.
+/// The parameters of a detected fields query.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FieldParameters {
-    /// The beginning, included.
+    /// Inclusive.
     pub start: i64,
-    /// The end, not included.
+    /// Exclusive.
     pub end: i64,
-    /// Most records to look at in each shard.
+    /// The maximum number of records to sample per shard.
     pub line_limit: Option<u64>,
-    /// Most fields or values.
+    /// The maximum number of fields or values.
     pub limit: Option<u64>,
 }
 
 impl Query {
-    /// How much there is of the streams of a selector: `/index/stats`.
-    ///
-    /// # Errors
-    /// What is wrong with the selector or the times.
+    /// Plans a query for the totals of the matching streams (`/index/stats`).
     pub fn stats(selector: &str, start: i64, end: i64) -> Result<Self, QueryError> {
         let buckets = steps(start, end, Some(i64::MAX))?;
         let matchers = parser::parse_selector(selector)?;
         Ok(Self::Overview(Overview::Stats(VolumeQuery { matchers, start, end, buckets, by: VolumeBy::Whole })))
     }
 
-    /// Bytes per series: `/index/volume` and `/index/volume_range`.
-    ///
-    /// # Errors
-    /// What is wrong with the selector or a parameter.
+    /// Plans a query for bytes per series (`/index/volume` and `/index/volume_range`).
     pub fn volume(selector: &str, parameters: VolumeParameters<'_>) -> Result<Self, QueryError> {
         let VolumeParameters { start, end, step, ranged, limit, target, by_labels } = parameters;
         let buckets = steps(start, end, if ranged { step } else { Some(i64::MAX) })?;
@@ -164,7 +155,7 @@ impl Query {
         let listed = target.map(|names| names.split(',').map(|name| name.trim().to_owned()));
         let listed: Option<Vec<String>> = listed.map(|names| names.filter(|name| !name.is_empty()).collect());
         let required = listed.is_some();
-        // Names of labels are all of them, series those that the selector names.
+        // Aggregation by label name defaults to all labels. Aggregation by series defaults to the labels in the selector.
         let selected = || matchers.iter().filter(|_| !by_labels).map(|matcher| matcher.name.clone()).collect();
         let mut names: Vec<String> = listed.unwrap_or_else(selected);
         names.sort();
@@ -174,26 +165,20 @@ impl Query {
         Ok(Self::Overview(if ranged { Overview::VolumeRange(query, limit) } else { Overview::Volume(query, limit) }))
     }
 
-    /// Labels with the number of their values: `/detected_labels`.
-    ///
-    /// # Errors
-    /// What is wrong with a selector or the times.
+    /// Plans a query for label names and their cardinality (`/detected_labels`).
     pub fn detected_labels(selectors: &[&str], start: i64, end: i64) -> Result<Self, QueryError> {
         let streams = StreamsQuery::new(StreamsWant::Series, selectors, start, end)?;
         Ok(Self::Overview(Overview::Labels(streams)))
     }
 
-    /// Fields of the newest records, or the values of one: `/detected_fields`, `/detected_field/{name}/values`.
-    ///
-    /// # Errors
-    /// What is wrong with the log query or a parameter.
+    /// Plans a query for the fields of the newest records (`/detected_fields`), or the values of one (`/detected_field/{name}/values`).
     pub fn detected_fields(text: &str, field: Option<String>, parameters: FieldParameters) -> Result<Self, QueryError> {
         let FieldParameters { start, end, line_limit, limit } = parameters;
         let Expr::Logs(logs) = plan::parse(text)? else {
             return Err(parameter("query", text, "a log query"));
         };
         if end < start {
-            return Err(parameter("end", end, "a time not before start"));
+            return Err(parameter("end", end, "a time at or after start"));
         }
         let line_limit = bounded("line_limit", line_limit, limits::FIELD_LINES)?;
         let limit = bounded("limit", limit, limits::FIELDS_PER_ANSWER)?;
@@ -202,20 +187,17 @@ impl Query {
         Ok(Self::Overview(if values { Overview::Values(query) } else { Overview::Fields(query) }))
     }
 
-    /// What the lines of a selector's streams have in common: `/patterns`.
-    ///
-    /// # Errors
-    /// What is wrong with the selector or a parameter.
+    /// Plans a query for common line patterns (`/patterns`).
     pub fn patterns(selector: &str, start: i64, end: i64, step: Option<i64>) -> Result<Self, QueryError> {
         let matchers = parser::parse_selector(selector)?;
         let step = steps(start, end, step)?.step;
-        // Samples stand at multiples of the step, so that those of two ranges fit together.
+        // Align samples to multiples of the step, so that results for different ranges line up.
         let buckets = steps(start.div_euclid(step).saturating_mul(step), end, Some(step))?;
         Ok(Self::Overview(Overview::Patterns(PatternsQuery { matchers, start, end, buckets })))
     }
 }
 
-/// A number of a request: its default, or what is asked for up to the most.
+/// Returns the requested value or the default. Fails if the value is 0 or above the maximum.
 fn bounded(name: &str, asked: Option<u64>, (default, most): (usize, usize)) -> Result<u32, QueryError> {
     let number = asked.map_or(Some(default), |asked| usize::try_from(asked).ok());
     let fits = number.filter(|number| (1..=most).contains(number)).and_then(|number| u32::try_from(number).ok());
@@ -223,7 +205,7 @@ fn bounded(name: &str, asked: Option<u64>, (default, most): (usize, usize)) -> R
 }
 
 impl Overview {
-    /// What every shard is asked.
+    /// Returns the operations to send to every shard.
     pub(super) fn wants(&self) -> Vec<Want> {
         let want = match self {
             Self::Stats(query) | Self::Volume(query, _) | Self::VolumeRange(query, _) => {
@@ -238,7 +220,7 @@ impl Overview {
 }
 
 impl OverviewWant {
-    /// Whether times and steps are in range: a request comes from another node.
+    /// Returns true if the time buckets are valid. Requests from other nodes must be checked.
     pub(super) fn is_sound(&self) -> bool {
         match self {
             Self::Volume(query) => query.buckets.are_sound(),
@@ -256,7 +238,7 @@ enum Gathered {
     Patterns(Miner),
 }
 
-/// The parts of one answer.
+/// Merges the partial results of an overview query.
 #[derive(Debug)]
 pub(super) struct Overseen {
     overview: Overview,
@@ -277,7 +259,7 @@ impl Overseen {
         Self { overview: overview.clone(), parts, bytes: 0 }
     }
 
-    /// Takes the part of one shard; how many bytes are held now, or `None` where the part is not of this question.
+    /// Adds a shard's partial result. Returns the total memory used in bytes, or `None` if the result has the wrong type.
     pub(super) fn add(&mut self, found: Found) -> Option<usize> {
         match (&mut self.parts, found) {
             (Gathered::Volume(held), Found::Overview(OverviewFound::Volume(found))) => held.absorb(found),
@@ -326,7 +308,7 @@ impl Overseen {
                 let buckets = miner.buckets();
                 Overviewed::Patterns(buckets, miner.patterns())
             }
-            (Gathered::Volume(_), _) => unreachable!("volume is gathered for questions of volume"),
+            (Gathered::Volume(_), _) => unreachable!("volume is merged only for stats and volume queries"),
         };
         Outcome::Overview(overviewed)
     }
@@ -349,7 +331,7 @@ impl Field {
 }
 
 impl Overviewed {
-    /// The body of the answer. Only patterns come in Loki's envelope.
+    /// Returns the response body. Only patterns use Loki's `status` and `data` envelope.
     pub(super) fn json(&self) -> Value {
         match self {
             Self::Stats { streams, chunks, entries, bytes } => {
@@ -379,27 +361,24 @@ impl Overviewed {
     }
 }
 
-/// Labels of a part as a set.
 fn labels(pairs: Pairs) -> Labels {
     Labels::new(pairs)
 }
 
-/// Refuses a parameter by its name.
 fn parameter(name: &str, value: impl ToString, expected: &str) -> QueryError {
     QueryError::Parameter { name: name.to_owned(), value: value.to_string(), expected: expected.to_owned() }
 }
 
-/// Steps from `start` until `end` is passed, at least one.
+/// Divides [start, end) into time buckets, at least one.
 ///
 /// # Errors
-/// `QueryError::TooManyPoints` past the points of one answer, `QueryError::Parameter` where the times or the step are
-/// none.
+/// `QueryError::TooManyPoints` if there are too many buckets. `QueryError::Parameter` if the range or step is invalid.
 fn steps(start: i64, end: i64, step: Option<i64>) -> Result<Points, QueryError> {
     let range = end.checked_sub(start).filter(|range| *range >= 0);
-    let range = range.ok_or_else(|| parameter("end", end, "a time not before start"))?;
+    let range = range.ok_or_else(|| parameter("end", end, "a time at or after start"))?;
     let step = step.unwrap_or_else(|| plan::default_step(range));
     if step <= 0 {
-        return Err(parameter("step", step, "a duration above zero"));
+        return Err(parameter("step", step, "a positive duration"));
     }
     let count = (range / step + i64::from(range % step != 0)).max(1);
     let max = limits::POINTS_MAX;
@@ -417,12 +396,12 @@ mod tests {
     fn volume(parameters: VolumeParameters<'_>) -> Result<VolumeQuery, QueryError> {
         match Query::volume(r#"{app="a", env!="x"}"#, parameters)? {
             Query::Overview(Overview::Volume(query, _) | Overview::VolumeRange(query, _)) => Ok(query),
-            Query::Overview(_) | Query::Logs(_) | Query::Metric(_) | Query::Streams(_) => panic!("volume"),
+            Query::Overview(_) | Query::Logs(_) | Query::Metric(_) | Query::Streams(_) => panic!("expected a volume query"),
         }
     }
 
     #[test]
-    fn steps_cover_the_range_and_are_bounded() {
+    fn buckets_cover_the_range_and_are_limited_in_number() {
         assert_eq!(steps(5, 25, Some(10)).unwrap(), Points { start: 5, step: 10, count: 2 });
         assert_eq!(steps(5, 26, Some(10)).unwrap().count, 3);
         assert_eq!(steps(5, 5, Some(10)).unwrap().count, 1);
@@ -435,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_is_by_the_labels_of_the_selector_unless_others_are_named() {
+    fn volume_groups_by_the_selector_labels_by_default() {
         let range = VolumeParameters { start: 0, end: 100 * SECOND, ..VolumeParameters::default() };
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let of = |names, required| VolumeBy::Series { names, required };
@@ -453,19 +432,19 @@ mod tests {
     }
 
     #[test]
-    fn samples_of_patterns_stand_at_multiples_of_the_step() {
+    fn pattern_samples_are_aligned_to_the_step() {
         let query = Query::patterns(r#"{app="a"}"#, 25 * SECOND, 61 * SECOND, Some(10 * SECOND)).unwrap();
-        let Query::Overview(Overview::Patterns(query)) = query else { panic!("patterns") };
+        let Query::Overview(Overview::Patterns(query)) = query else { panic!("expected a patterns query") };
         assert_eq!(query.buckets, Points { start: 20 * SECOND, step: 10 * SECOND, count: 5 });
     }
 
     #[test]
-    fn a_request_with_steps_out_of_range_is_refused() {
+    fn a_request_with_an_invalid_step_is_rejected() {
         use crate::query::plan::ShardRequest;
         let query = Query::stats(r#"{app="a"}"#, 0, 10).unwrap();
         let mut request = query.requests("t").remove(0);
         assert_eq!(ShardRequest::decode(&request.encode()).unwrap(), request);
-        let Want::Overview(OverviewWant::Volume(volume)) = &mut request.want else { panic!("volume") };
+        let Want::Overview(OverviewWant::Volume(volume)) = &mut request.want else { panic!("expected a volume request") };
         volume.buckets.step = 0;
         assert!(ShardRequest::decode(&request.encode()).is_err());
     }

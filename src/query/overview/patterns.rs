@@ -1,13 +1,14 @@
-//! Finds what lines have in common: patterns as the `|>` filter reads them, with a count per step of time.
+//! Log pattern mining. Finds line patterns in the syntax of the `|>` filter and counts them per time step.
 //!
-//! A line is cut into words at blanks, quotes, brackets, `=` `,` `;` `|`, and at a `:` beside one of these. A word with a
-//! digit is taken for a variable, so lines that differ in such words alone have one key: counting a line is one look-up,
-//! and parts of shards with the same key add up. A variable that had one value in all its lines is shown as that value.
-//! Where the patterns become too many, and before they are shown, those are merged that agree in everything but a few
-//! plain words (names of users, say), the frequent ones first; the rarest are left out where that is not enough.
+//! A line is split into words at whitespace, quotes, brackets, `=` `,` `;` `|`, and at a `:` next to one of these. A word that contains a
+//! digit is a variable. Lines that differ only in variables have the same key, so counting a line takes one lookup and shard results merge
+//! by key. A variable that had only one value is shown as that value.
 //!
-//! Every line matches the pattern it is counted for: a variable holds no character at which words are cut, and the text
-//! after it begins with one, so its first occurrence is the right one. Levels never share a pattern.
+//! When there are too many patterns, and before they are returned, patterns that differ in only a few fixed words (such as user names) are
+//! merged, most frequent first. If that is not enough, the rarest are dropped.
+//!
+//! Every line matches the pattern it is counted under. A variable contains no separator and the text after it starts with one, so the first
+//! occurrence of that text is the right one. Lines with different log levels never share a pattern.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,69 +22,66 @@ use crate::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX
 use crate::query::ast::Matcher;
 use crate::query::plan::Points;
 
-/// What stands for a variable.
+/// The placeholder for a variable.
 const ANY: &str = "<_>";
-/// With so many digits a word is a time or an id, whatever value it had so far.
+/// A word with at least this many digits is treated as a timestamp or id, and its value is never shown.
 const ID_DIGITS: usize = 8;
-/// A variable with a longer value is shown as a variable.
+/// Longer words are always shown as a placeholder.
 const HELD_BYTES_MAX: usize = 64;
-/// Patterns are merged that agree in so many of ten words.
+/// Patterns are merged if at least this many words in ten agree.
 const ALIKE_IN_TEN: usize = 7;
-/// A pattern is compared with so many frequent ones before it stands for itself: merging stays quick whatever lines hold.
+/// The maximum number of frequent patterns that a pattern is compared with. This keeps merging fast for any input.
 const COMPARED_MAX: usize = 64;
-/// What a pattern takes beside its texts, and one of its samples, generously.
+/// Conservative estimates of the memory used by a pattern, excluding its strings, and by one sample.
 const PATTERN_BYTES: usize = 256;
 const SAMPLE_BYTES: usize = 48;
 
-/// Patterns of the records in [start, end).
+/// A request for the patterns of the records in [start, end).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PatternsQuery {
-    /// Of which streams.
     pub matchers: Vec<Matcher>,
-    /// The beginning, included.
     pub start: i64,
-    /// The end, not included.
     pub end: i64,
-    /// The steps of the samples.
+    /// The time buckets of the samples.
     pub buckets: Points,
 }
 
 /// One word of a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Word {
-    /// It is part of what lines have in common.
+    /// A word that all lines of the pattern have in common.
     Fixed(String),
-    /// A variable that had one value so far.
+    /// A variable that has had only one value so far.
     Held(String),
     /// A variable.
     Any,
 }
 
-/// A pattern as one shard found it.
+/// A pattern found by one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundPattern {
-    /// `detected_level` of its records; empty where they have none.
+    /// The `detected_level` of its records, or empty if they have none.
     pub level: String,
-    /// What stands before each word, and after the last.
+    /// The separator text before each word and after the last.
     pub gaps: Vec<String>,
-    /// One fewer than gaps.
+    /// Has one element fewer than `gaps`.
     pub words: Vec<Word>,
-    /// Step and records, ascending.
+    /// Bucket indexes and record counts, in ascending order.
     pub samples: Vec<(u32, u64)>,
 }
 
-/// A pattern as it is shown.
+/// A pattern in a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
-    /// As the `|>` filter reads it.
+    /// The pattern in the syntax of the `|>` filter.
     pub text: String,
-    /// `detected_level` of its records.
+    /// The `detected_level` of its records.
     pub level: String,
-    /// Step and records, ascending.
+    /// Bucket indexes and record counts, in ascending order.
     pub samples: Vec<(u32, u64)>,
 }
 
-/// A word of a line: where it stands, and what kind it is.
+/// The byte range and kind of a word in a line.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: usize,
@@ -99,7 +97,7 @@ enum Kind {
     Any,
 }
 
-/// The bytes at which words are cut.
+/// A lookup table of the bytes that separate words.
 static CUTS: [bool; 256] = {
     let (mut cuts, bytes, mut at) = ([false; 256], b" \t\n\r\x0c=,;|\"'`()[]{}\\", 0);
     while at < bytes.len() {
@@ -113,7 +111,7 @@ fn cuts(byte: u8) -> bool {
     CUTS[usize::from(byte)]
 }
 
-/// Whether words are cut at a position.
+/// Returns true if the byte at `at` is a separator.
 fn is_cut(line: &[u8], at: usize) -> bool {
     let beside = |at: Option<usize>| at.and_then(|at| line.get(at)).is_some_and(|byte| cuts(*byte));
     cuts(line[at]) || (line[at] == b':' && (beside(at.checked_sub(1)) || beside(at.checked_add(1))))
@@ -121,7 +119,7 @@ fn is_cut(line: &[u8], at: usize) -> bool {
 
 fn kind(word: &[u8]) -> Kind {
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
-    // In a pattern `<name>` means something: such a word cannot stand for itself.
+    // `<name>` is pattern syntax, so a word that contains `<` cannot be a literal.
     if digits >= ID_DIGITS || word.contains(&b'<') || word.len() > HELD_BYTES_MAX {
         Kind::Any
     } else if digits > 0 {
@@ -131,7 +129,7 @@ fn kind(word: &[u8]) -> Kind {
     }
 }
 
-/// The length of the word that begins at a position.
+/// Returns the length of the word that starts at `from`.
 fn length(line: &[u8], from: usize) -> usize {
     let mut at = from;
     loop {
@@ -143,7 +141,7 @@ fn length(line: &[u8], from: usize) -> usize {
     }
 }
 
-/// Cuts a line into words. What is beyond the bounds is one variable.
+/// Splits a line into words. Everything past the word or length limit becomes one variable.
 fn cut(line: &str, words: &mut Vec<Span>) {
     words.clear();
     let bytes = line.as_bytes();
@@ -162,11 +160,11 @@ fn cut(line: &str, words: &mut Vec<Span>) {
     }
 }
 
-/// No text holds these bytes: what stands for a variable in a key, and what ends a part of one.
+/// Markers for a variable and for the end of a field in a key. These bytes never occur in UTF-8.
 const VARIABLE: u8 = 0xfd;
 const END: u8 = 0xff;
 
-/// What all lines of one pattern have in common: their level, and the line without what varies. `text` is a buffer.
+/// Hashes the level and the line without its variables. `text` is a scratch buffer.
 fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[Span]) -> u128 {
     text.clear();
     text.extend_from_slice(level.as_bytes());
@@ -181,7 +179,7 @@ fn key_of(text: &mut Vec<u8>, level: &str, line: &str, spans: &[Span]) -> u128 {
     xxh3_128(text)
 }
 
-/// What patterns have in common that may be merged: their level, and what stands between their words.
+/// Hashes the level and the separators. Only patterns with the same hash can be merged.
 fn shape_of<'a>(text: &mut Vec<u8>, level: &str, gaps: impl Iterator<Item = &'a str>) -> u128 {
     text.clear();
     text.extend_from_slice(level.as_bytes());
@@ -233,7 +231,7 @@ impl Cluster {
         PATTERN_BYTES + gaps + self.words.iter().map(Word::bytes).sum::<usize>() + self.samples.len() * SAMPLE_BYTES
     }
 
-    /// Takes another one with the same gaps: words that differ become variables.
+    /// Merges a pattern that has the same separators. Words that differ become variables.
     fn merge(&mut self, other: Self) {
         for (word, other) in self.words.iter_mut().zip(&other.words) {
             if word != other {
@@ -247,7 +245,7 @@ impl Cluster {
         }
     }
 
-    /// Takes lines whose words are these, and counts none: words that differ become variables.
+    /// Generalizes the pattern to cover `line`, without counting it. Words that differ become variables.
     fn take_words<'a, E>(
         &mut self,
         line: &str,
@@ -268,7 +266,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether other lines are taken for the same, by their plain words: enough words agree, one of them plain.
+    /// Returns true if `other` is similar enough to merge: at least one fixed word is shared, and few differ.
     fn is_like<'a>(&self, other: impl Iterator<Item = Option<&'a str>>) -> bool {
         let (mut is_shared, mut differ) = (false, 0);
         for (word, other) in self.words.iter().map(Word::fixed).zip(other) {
@@ -295,19 +293,19 @@ impl Cluster {
     }
 }
 
-/// Patterns with their counts, of lines and of parts of shards.
+/// Accumulates patterns and their counts from lines or from partial results.
 #[derive(Debug)]
 pub struct Miner {
     buckets: Points,
     clusters: BTreeMap<u128, Cluster>,
-    /// Those that stayed when room was made, by their level and gaps, the frequent ones first: lines that are like one are counted
-    /// for it at once.
+    /// The patterns that survived the last pruning, by shape, most frequent first. A line similar to one of them is counted under it
+    /// directly.
     stayed: BTreeMap<u128, Vec<u128>>,
     bytes: usize,
     buffers: Box<Buffers>,
 }
 
-/// What each line is cut in, used again for the next.
+/// Scratch buffers, reused for each line.
 #[derive(Debug, Default)]
 struct Buffers {
     spans: Vec<Span>,
@@ -315,40 +313,37 @@ struct Buffers {
 }
 
 impl Miner {
-    /// Nothing found yet.
     pub fn new(buckets: Points) -> Self {
         let (clusters, stayed) = (BTreeMap::new(), BTreeMap::new());
         Self { buckets, clusters, stayed, bytes: 0, buffers: Box::default() }
     }
 
-    /// The steps of its samples.
     pub fn buckets(&self) -> Points {
         self.buckets
     }
 
-    /// About what it takes in memory.
+    /// Estimates the memory used.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The step that a time lies in.
+    /// Returns the index of the bucket that contains `time`.
     pub fn bucket(&self, time: i64) -> u32 {
         let at = time.saturating_sub(self.buckets.start) / self.buckets.step;
         u32::try_from(at).unwrap_or(0).min(self.buckets.count - 1)
     }
 
-    /// Counts one line at a time. An empty line has no pattern.
+    /// Counts one line. A line without words has no pattern.
     pub fn count(&mut self, level: &str, line: &str, time: i64) {
         let bucket = self.bucket(time);
         let same = |place: Range<usize>| Ok::<_, Infallible>(Some(Cow::Borrowed(&line[place])));
         let Ok(()) = self.count_alike(level, line, &[(bucket, 1)], same);
     }
 
-    /// Counts lines that differ in words with a digit alone, by what they have in common: that, with a digit in place of each word
-    /// that may differ. `samples` are steps and how many lines each has; `same` says what stands at a place in all of the lines.
+    /// Counts a group of lines that differ only in words containing a digit.
     ///
-    /// # Errors
-    /// Those of `same`.
+    /// `line` is their template, with a digit in place of each varying word. `samples` gives the number of lines per bucket. `same` returns
+    /// the text at a range of the template if it is the same in all lines. Its errors are passed on.
     pub fn count_alike<'a, E>(
         &mut self,
         level: &str,
@@ -409,7 +404,7 @@ impl Miner {
         Ok(())
     }
 
-    /// Adds what a shard found. What is no pattern (its gaps are not one more than its words) is not.
+    /// Merges a shard's pattern. Malformed patterns are ignored.
     pub fn absorb(&mut self, found: FoundPattern) {
         let FoundPattern { level, gaps, words, samples } = found;
         if gaps.len() != words.len() + 1 || words.is_empty() {
@@ -447,7 +442,7 @@ impl Miner {
         }
     }
 
-    /// Those that are alike as one; the most frequent first, then by their text.
+    /// Merges similar patterns and returns them sorted by descending count, then by text.
     fn merged(&mut self) -> Vec<Cluster> {
         let mut alike: BTreeMap<(String, Vec<String>), Vec<Cluster>> = BTreeMap::new();
         for cluster in std::mem::take(&mut self.clusters).into_values() {
@@ -476,7 +471,7 @@ impl Miner {
         all
     }
 
-    /// What travels.
+    /// Returns the partial result.
     pub fn found(mut self) -> Vec<FoundPattern> {
         let found = |cluster: Cluster| {
             let Cluster { level, gaps, words, samples, .. } = cluster;
@@ -485,7 +480,7 @@ impl Miner {
         self.merged().into_iter().map(found).collect()
     }
 
-    /// What is shown: the most frequent ones.
+    /// Returns the most frequent patterns.
     pub fn patterns(mut self) -> Vec<Pattern> {
         let shown = |cluster: Cluster| Pattern {
             text: cluster.text(),
@@ -514,7 +509,7 @@ mod tests {
         miner.patterns().into_iter().map(|pattern| pattern.text).collect()
     }
 
-    /// Whether a pattern matches, by the rule that a variable ends where the text after it first occurs.
+    /// Returns true if the pattern matches. A variable ends at the first occurrence of the text after it.
     fn matches(pattern: &str, line: &str) -> bool {
         let mut parts = pattern.split(ANY);
         let Some(mut rest) = parts.next().and_then(|first| line.strip_prefix(first)) else { return false };
@@ -529,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn absurd_counts_of_another_node_add_up_to_the_largest() {
+    fn counts_from_other_nodes_saturate() {
         let found = FoundPattern {
             level: String::new(),
             gaps: vec![String::new(), String::new()],
@@ -543,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_lines_have_the_documented_pattern() {
+    fn mines_the_example_from_the_loki_docs() {
         let found = mined(&[
             "ts=2024-03-30T23:03:40 caller=grpc_logging.go:66 level=info method=/cortex.Ingester/Push duration=200ms msg=gRPC",
             "ts=2024-03-30T23:03:41 caller=grpc_logging.go:66 level=info method=/cortex.Ingester/Push duration=500ms msg=gRPC",
@@ -553,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn words_that_differ_in_lines_that_agree_become_variables() {
+    fn differing_words_in_similar_lines_become_variables() {
         let found = mined(&["user alice logged in", "user bob logged in", "disk is full", "user carol logged in"]);
         assert_eq!(texts(found), ["user <_> logged in", "disk is full"]);
         let found = mined(&[r#"{"msg": "a", "took": 12}"#, r#"{"msg": "a", "took": 7}"#]);
@@ -561,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_kept_apart_and_samples_stand_in_their_steps() {
+    fn patterns_are_counted_per_level_and_bucket() {
         let mut miner = Miner::new(STEPS);
         for (level, time) in [("info", 0), ("info", 9), ("error", 9), ("info", 35)] {
             miner.count(level, "job done", time);
@@ -571,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_bounded_and_frequent_patterns_stay() {
+    fn the_number_of_patterns_is_limited_and_frequent_ones_are_kept() {
         let mut miner = Miner::new(STEPS);
         let word = |mut at: usize| {
             let mut word = String::new();
@@ -637,7 +632,7 @@ mod tests {
         }
 
         #[test]
-        fn parts_of_shards_merge_in_any_order_to_the_same(lines in prop::collection::vec((0..3_usize, line()), 0..20)) {
+        fn partial_results_merge_in_any_order(lines in prop::collection::vec((0..3_usize, line()), 0..20)) {
             let part = |shard| {
                 let lines: Vec<&str> = lines.iter().filter(|(at, _)| *at == shard).map(|(_, line)| line.as_str()).collect();
                 mined(&lines).found()

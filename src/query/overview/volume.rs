@@ -1,5 +1,5 @@
-//! Bytes and records per series: of a whole range, or step by step. A shard takes them from the summaries of its blocks
-//! where a block lies in one step and one series, and counts the records of the others.
+//! Log volume: bytes and records per series, in total or per time step. If a block falls in one step and one series, the shard uses its
+//! summary. Otherwise it counts the block's records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,50 +13,45 @@ use crate::query::partial::{Pairs, pairs};
 use crate::query::plan::Points;
 use crate::query::scan::is_hidden;
 
-/// What tells series apart.
+/// How streams are grouped into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeBy {
-    /// Nothing: one series, and the streams are named beside.
+    /// A single series. The matching streams are listed separately.
     Whole,
-    /// The values of these labels, of all where none is named; where `required`, streams without one are left out.
+    /// By the values of the named labels, or of all labels if none are named.
     Series {
-        /// The labels.
         names: Vec<String>,
-        /// Whether all must be there.
+        /// Whether to exclude streams that lack one of the labels.
         required: bool,
     },
-    /// The names of these labels, of all where none is named: a stream counts for each that it has.
+    /// By label name, for the named labels or for all if none are named. A stream counts toward each label that it has.
     Labels(Vec<String>),
 }
 
 impl VolumeBy {
-    /// Whether series are names of labels.
+    /// Returns true if series are grouped by label name.
     pub(super) fn is_names(&self) -> bool {
         matches!(self, Self::Labels(_))
     }
 }
 
-/// Bytes and records in [start, end).
+/// A request for the volume in [start, end).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeQuery {
-    /// Of which streams.
     pub matchers: Vec<Matcher>,
-    /// The beginning, included.
     pub start: i64,
-    /// The end, not included.
     pub end: i64,
-    /// The steps, the first at `start`.
+    /// The time buckets. The first starts at `start`.
     pub buckets: Points,
-    /// What tells series apart.
     pub by: VolumeBy,
 }
 
-/// Bytes and records of one step.
+/// The volume of one bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
-    /// Of lines and metadata, as users sent them.
+    /// The size of the lines and metadata as they were sent.
     pub bytes: u64,
-    /// Records.
+    /// The number of records.
     pub entries: u64,
 }
 
@@ -67,20 +62,20 @@ impl Amount {
     }
 }
 
-/// What one shard holds.
+/// One shard's partial result for a volume query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundVolume {
-    /// The label sets, where they are wanted.
+    /// The matching label sets, if requested.
     pub streams: BTreeSet<Pairs>,
-    /// Batches and blocks with a wanted record.
+    /// The number of batches and blocks with a matching record.
     pub chunks: u64,
-    /// Per series: step and amount, ascending.
+    /// For each series, bucket indexes and amounts in ascending order.
     pub series: Vec<(Pairs, Vec<(u32, Amount)>)>,
 }
 
 impl VolumeQuery {
-    /// The series a stream counts for; none where it counts for nothing. A name that stands for a series is its own value.
-    /// `tenant_label` says whether the scan has added that label.
+    /// Returns the series that a stream counts toward, if any. When grouping by name, a series uses the name as the label's value too.
+    /// `tenant_label` is true if the scan added the tenant label.
     pub fn series_of(&self, stream: &Labels, tenant_label: bool) -> Vec<Labels> {
         let held = |names: &[String]| -> Vec<(String, String)> {
             let wanted = |name: &str| {
@@ -100,14 +95,14 @@ impl VolumeQuery {
         }
     }
 
-    /// The step of a time in the range.
+    /// Returns the index of the bucket that contains `time`.
     pub fn bucket(&self, time: i64) -> u32 {
         let at = time.saturating_sub(self.buckets.start) / self.buckets.step;
         u32::try_from(at).unwrap_or(0).min(self.buckets.count - 1)
     }
 }
 
-/// Amounts per series and step. It adds up in any order to the same.
+/// Accumulates amounts per series and bucket. The result does not depend on the order of the inputs.
 #[derive(Debug, Default)]
 pub struct Volume {
     streams: BTreeSet<Pairs>,
@@ -121,12 +116,12 @@ fn text_bytes<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> usize {
 }
 
 impl Volume {
-    /// One more batch or block.
+    /// Counts one batch or block.
     pub fn count_chunk(&mut self) {
         self.chunks += 1;
     }
 
-    /// One more stream; the same again says nothing new.
+    /// Records a stream, ignoring duplicates.
     pub fn name_stream(&mut self, stream: &Labels) {
         let set = pairs(stream);
         let size = text_bytes(stream.iter());
@@ -135,13 +130,13 @@ impl Volume {
         }
     }
 
-    /// Adds to a step of a series.
+    /// Adds an amount to a bucket of a series.
     pub fn add(&mut self, series: &Labels, bucket: u32, amount: Amount) {
         if !self.series.contains_key(series) {
             self.bytes += text_bytes(series.iter());
             self.series.insert(series.clone(), BTreeMap::new());
         }
-        let held = self.series.get_mut(series).expect("it was put there");
+        let held = self.series.get_mut(series).expect("the series was inserted above");
         if let Some(sum) = held.get_mut(&bucket) {
             return sum.add(amount);
         }
@@ -149,12 +144,12 @@ impl Volume {
         held.insert(bucket, amount);
     }
 
-    /// About what it takes in memory.
+    /// Estimates the memory used.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What travels.
+    /// Returns the partial result.
     pub fn found(self) -> FoundVolume {
         let series = self.series.into_iter().map(|(labels, points)| (pairs(&labels), points.into_iter().collect()));
         FoundVolume { streams: self.streams, chunks: self.chunks, series: series.collect() }
@@ -176,7 +171,7 @@ impl Volume {
         Overviewed::Stats { streams: self.streams.len(), chunks: self.chunks, entries, bytes }
     }
 
-    /// Bytes per series, the largest first, then by labels. Where series are `names`, their labels have no value.
+    /// Returns the bytes per series, sorted by descending total and then by labels. If `names` is set, the labels have empty values.
     pub(super) fn series(self, limit: usize, names: bool) -> Vec<Series> {
         let mut series: Vec<(u64, Series)> = Vec::with_capacity(self.series.len());
         for (labels, points) in self.series {
@@ -202,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_counts_for_the_series_of_its_labels() {
+    fn a_stream_counts_toward_the_series_of_its_labels() {
         let stream = Labels::new([("app", "a"), ("env", "x"), ("team", "t")]);
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let series = |by| query(by).series_of(&stream, false);
@@ -220,13 +215,13 @@ mod tests {
     }
 
     #[test]
-    fn times_fall_into_their_step_and_the_last_takes_the_end() {
+    fn timestamps_map_to_their_bucket() {
         let query = query(VolumeBy::Whole);
         assert_eq!([100, 109, 110, 124].map(|time| query.bucket(time)), [0, 0, 1, 2]);
     }
 
     #[test]
-    fn absurd_amounts_of_another_node_add_up_to_the_largest() {
+    fn amounts_from_other_nodes_saturate() {
         let amount = Amount { bytes: u64::MAX, entries: u64::MAX };
         let series = vec![(vec![("app".to_owned(), "a".to_owned())], vec![(0, amount), (1, amount)])];
         let found = FoundVolume { streams: BTreeSet::new(), chunks: u64::MAX, series };
@@ -239,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_add_up_in_any_order() {
+    fn partial_results_merge_in_any_order() {
         let part = |stream: &str, bucket, bytes| {
             let mut volume = Volume::default();
             volume.count_chunk();

@@ -1,12 +1,12 @@
-//! Conditions on the labels of a record. `and` or nothing between two of them binds tighter than `or`. A comma means `and` as well,
-//! and takes all that follows it: `a, b or c` is `a and (b or c)`, as in Loki.
+//! Parses label filters. `and`, which may be omitted, binds more tightly than `or`. A comma also means `and`, but applies to everything
+//! after it: `a, b or c` is `a and (b or c)`, as in Loki.
 
 use super::super::ast::{Compare, LabelFilter};
 use super::super::error::QueryError;
 use super::super::lexer::Token;
 use super::Parser;
 
-/// Both, as the tree that `and` makes of them from left to right.
+/// Joins two filters with `and`, keeping the tree left-associative.
 fn joined(left: LabelFilter, right: LabelFilter) -> LabelFilter {
     if let LabelFilter::And(first, second) = right {
         LabelFilter::And(Box::new(joined(left, *first)), second)
@@ -40,7 +40,7 @@ impl Parser {
         }
     }
 
-    /// Whether another condition follows without a word between: `or` as a label would need one.
+    /// Returns true if another predicate follows with an implicit `and`. Here `or` is always the keyword, never a label.
     fn is_predicate(&self) -> bool {
         let compares =
             matches!(self.peek_second(), Token::Symbol("=" | "!=" | "=~" | "!~" | "==" | ">" | ">=" | "<" | "<="));

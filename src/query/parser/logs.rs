@@ -1,4 +1,4 @@
-//! Selectors and the stages after them.
+//! Parses stream selectors and pipeline stages.
 
 use super::super::ast::{
     Convert, Extraction, FilterOp, LabelChoice, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
@@ -9,11 +9,11 @@ use super::super::lexer::{TextPosition, Token};
 use super::super::pattern;
 use super::{Parser, SELECTOR, moved};
 
-/// The label that says what went wrong with a record. Queries read and drop it; they do not write it.
+/// The label that holds a record's pipeline error. Queries may read or drop it, but not set it.
 const ERROR_LABEL: &str = "__error__";
 
 impl Parser {
-    /// A log query.
+    /// Parses a log query.
     pub(super) fn logs(&mut self) -> Result<LogExpr, QueryError> {
         let matchers = self.selector()?;
         let mut stages = Vec::new();
@@ -22,12 +22,12 @@ impl Parser {
             return Err(place.refuse(ParseCause::UnwrapOutside));
         }
         if self.is_symbol("[") {
-            return self.expected("a stage or the end: a range stands within count_over_time or rate");
+            return self.expected("a stage or the end of the query (a range is only valid in a function such as count_over_time or rate)");
         }
         Ok(LogExpr { matchers, stages })
     }
 
-    /// A selector that names what it wants: at least one matcher must fail on an absent label.
+    /// Parses a stream selector. At least one matcher must reject the empty value.
     pub(super) fn selector(&mut self) -> Result<Vec<Matcher>, QueryError> {
         let place = self.place();
         let matchers = self.matchers()?;
@@ -61,7 +61,7 @@ impl Parser {
         }
     }
 
-    /// What stands after the name of a label that is compared as text.
+    /// Parses the operator and value of a label matcher.
     pub(super) fn matcher(&mut self, name: String) -> Result<Matcher, QueryError> {
         let symbol = self.peek_symbol();
         let Some(op) = MatchOp::ALL.into_iter().find(|op| symbol == Some(op.as_str())) else {
@@ -78,7 +78,7 @@ impl Parser {
         Ok(matcher)
     }
 
-    /// All stages that follow, and the `unwrap` that ends them with its filters.
+    /// Parses the remaining stages into `stages`. Returns the trailing `unwrap` clause, if any.
     pub(super) fn pipeline(&mut self, stages: &mut Vec<Stage>) -> Result<Option<Unwrap>, QueryError> {
         loop {
             let place = self.place();
@@ -123,12 +123,12 @@ impl Parser {
         self.expected(if ip { "a string or ip(\"..\")" } else { "a string" })
     }
 
-    /// Whether a function of this very name stands here.
+    /// Returns true if the next tokens are a call to `name`, which is case-sensitive.
     pub(super) fn is_call(&self, name: &str) -> bool {
         matches!(self.peek(), Token::Name(here) if here == name) && *self.peek_second() == Token::Symbol("(")
     }
 
-    /// What stands after `|`.
+    /// Parses the stage after a `|`.
     fn stage(&mut self) -> Result<Stage, QueryError> {
         let word = match self.peek() {
             Token::Name(name) => name.to_ascii_lowercase(),
@@ -162,7 +162,7 @@ impl Parser {
         }
     }
 
-    /// Nothing, or `label="expression"` and `label` with commas between them.
+    /// Parses a possibly empty comma-separated list of `label` or `label="expression"`.
     fn extractions(&mut self) -> Result<Vec<Extraction>, QueryError> {
         if !matches!(self.peek(), Token::Name(_)) {
             return Ok(Vec::new());
@@ -225,7 +225,7 @@ impl Parser {
         Ok(LabelChoice::Name(name))
     }
 
-    /// What stands after `unwrap`; label filters alone may follow it.
+    /// Parses the rest of an `unwrap` clause, which only label filters may follow.
     fn unwrap(&mut self) -> Result<Unwrap, QueryError> {
         const CONVERSIONS: [(&str, Convert); 3] = [
             ("duration", Convert::Duration),

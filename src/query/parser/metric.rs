@@ -1,4 +1,4 @@
-//! Metric queries: operators, aggregations, functions, and the range with what it takes from records.
+//! Parses metric queries: binary operators, vector aggregations, functions and range aggregations.
 
 use super::super::ast::{
     AggregateOp, BinaryOp, Cardinality, Grouping, LogExpr, Matching, MetricExpr, RangeExpr, RangeOp, Unwrap,
@@ -8,15 +8,15 @@ use super::super::lexer::{TextPosition, Token};
 use super::super::pattern;
 use super::{Parser, moved};
 
-/// Records with the number that is taken from each, and the window where it has been read.
+/// The argument of a range aggregation.
 struct Ranged {
     logs: LogExpr,
     unwrap: Option<Unwrap>,
-    /// Window and offset.
+    /// The window and offset, once they have been parsed.
     window: Option<(i64, i64)>,
 }
 
-/// What stands between an operator and its right side.
+/// The modifiers between a binary operator and its right operand.
 struct Modifiers {
     bool_modifier: bool,
     matching: Matching,
@@ -45,7 +45,7 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
 }
 
 impl Parser {
-    /// A chain of operators that bind at least as tight as `least`.
+    /// Parses a chain of binary operators with a precedence of at least `least`.
     pub(super) fn metric(&mut self, least: u8) -> Result<MetricExpr, QueryError> {
         let mut left = self.operand()?;
         while let Some(op) = binary_of(self.peek())
@@ -55,7 +55,7 @@ impl Parser {
             let place = self.place();
             self.skip();
             let Modifiers { bool_modifier, matching, cardinality } = self.modifiers(op)?;
-            // `^` binds to the right: its right side may hold another one.
+            // `^` is right-associative, so its right operand may contain another `^`.
             let tightness = op.tightness();
             let right = self.metric(if op == BinaryOp::Power { tightness } else { tightness + 1 })?;
             check_sides(op, bool_modifier, &left, &right, place)?;
@@ -96,14 +96,14 @@ impl Parser {
         if let Matching::On(on) = &matching
             && let Some(label) = labels.iter().find(|label| on.contains(label))
         {
-            let (label, lists) = (label.clone(), "\"on\" and in the list of the group modifier".to_owned());
+            let (label, lists) = (label.clone(), "\"on\" and the group modifier".to_owned());
             return Err(place.refuse(ParseCause::LabelTwice { label, place: lists }));
         }
         let cardinality = if left { Cardinality::ManyToOne(labels) } else { Cardinality::OneToMany(labels) };
         Ok(Modifiers { bool_modifier, matching, cardinality })
     }
 
-    /// Names in parentheses, sorted, each once. A comma may end the list where `trailing` says so.
+    /// Parses a parenthesized list of label names, and sorts and deduplicates it. `trailing` allows a trailing comma.
     fn label_list(&mut self, trailing: bool) -> Result<Vec<String>, QueryError> {
         self.symbol("(")?;
         let mut names = Vec::new();
@@ -130,7 +130,7 @@ impl Parser {
             return Ok(inner);
         }
         if self.is_symbol("{") {
-            return self.expected("a number or a function: records become numbers in one such as count_over_time");
+            return self.expected("a number or a function (wrap a log query in a function such as count_over_time)");
         }
         let Token::Name(name) = self.peek().clone() else {
             return self
@@ -183,12 +183,12 @@ impl Parser {
         Ok(MetricExpr::Aggregate { op, parameter, grouping, inner: Box::new(inner) })
     }
 
-    /// The number of `topk(5, ..)`.
+    /// Parses the `k` in `topk(k, ..)`, if present.
     fn number_of_series(&mut self, op: AggregateOp) -> Result<Option<u32>, QueryError> {
         let number = match (self.peek(), self.peek_second()) {
             (Token::Number(number), Token::Symbol(",")) => *number,
             _ if op.takes_parameter() => {
-                return self.expected(&format!("how many series, as in {}(10, ..)", op.as_str()));
+                return self.expected(&format!("the number of series, as in {}(10, ..)", op.as_str()));
             }
             _ => return Ok(None),
         };
@@ -203,16 +203,16 @@ impl Parser {
         }
         self.skip();
         self.skip();
-        // Checked above: whole and within the range of the type.
+        // The cast is exact, as checked above.
         Ok(Some(number as u32))
     }
 
-    /// Series rather than a number.
+    /// Parses an expression that must be a vector, not a scalar.
     fn series(&mut self) -> Result<MetricExpr, QueryError> {
         let place = self.place();
         let inner = self.metric(0)?;
         if inner.is_scalar() {
-            let expected = "series, such as those of count_over_time".to_owned();
+            let expected = "a vector expression such as count_over_time(..)".to_owned();
             return Err(place.refuse(ParseCause::Expected { expected, found: "a number".to_owned() }));
         }
         Ok(inner)
@@ -246,7 +246,7 @@ impl Parser {
         Ok(MetricExpr::LabelReplace { inner, to, replacement, from, regex })
     }
 
-    /// What stands in the parentheses of a range aggregation, and the grouping after them.
+    /// Parses the arguments of a range aggregation and its grouping.
     fn range(&mut self, op: RangeOp, start: TextPosition) -> Result<RangeExpr, QueryError> {
         self.symbol("(")?;
         self.open()?;
@@ -270,7 +270,7 @@ impl Parser {
         Ok(RangeExpr { op, parameter, logs, unwrap, window, offset, grouping })
     }
 
-    /// The number of `quantile_over_time(0.99, ..)`.
+    /// Parses the quantile in `quantile_over_time(0.99, ..)`.
     fn quantile(&mut self, op: RangeOp) -> Result<Option<f64>, QueryError> {
         let wanted = op == RangeOp::QuantileOverTime;
         let Token::Number(number) = *self.peek() else {
@@ -286,8 +286,8 @@ impl Parser {
         Ok(Some(number))
     }
 
-    /// `{..} | stages [5m] offset 1h`, or the stages after the range; the whole or what comes before the range in
-    /// parentheses.
+    /// Parses `{..} | stages [5m] offset 1h`. The stages may instead follow the range. The whole expression, or the part before the range,
+    /// may be parenthesized.
     fn ranged(&mut self) -> Result<Ranged, QueryError> {
         let mut ranged = if self.take_symbol("(") {
             self.open()?;
@@ -309,10 +309,10 @@ impl Parser {
         Ok(ranged)
     }
 
-    /// What stands after `[`: the window, and the offset after it.
+    /// Parses the window and optional offset after `[`.
     fn window(&mut self) -> Result<(i64, i64), QueryError> {
         let Token::Duration(window @ 1..) = *self.peek() else {
-            return self.expected("a duration above zero, such as 5m");
+            return self.expected("a positive duration such as 5m");
         };
         self.skip();
         self.symbol("]")?;
@@ -324,7 +324,7 @@ impl Parser {
     }
 }
 
-/// Refuses what has no meaning between these sides.
+/// Rejects scalar operands where the operator requires a vector.
 fn check_sides(
     op: BinaryOp,
     bool_modifier: bool,
@@ -339,7 +339,7 @@ fn check_sides(
         }
     }
     if bool_modifier && left.is_scalar() && right.is_scalar() {
-        let (word, allowed) = ("bool between two numbers".to_owned(), "series on at least one side".to_owned());
+        let (word, allowed) = ("bool between two numbers".to_owned(), "a vector on at least one side".to_owned());
         return Err(place.refuse(ParseCause::Modifier { word, op: name(), allowed }));
     }
     Ok(())

@@ -1,12 +1,11 @@
-//! LogQL text to a tree, or to an error that says where and what was expected.
+//! The LogQL parser. Errors give the position and the expected input.
 //!
-//! The whole language is read: `logs` has selectors and stages, `labels` their conditions, `metric` everything above a
-//! range. What an expression cannot mean is refused here, so that a tree is sound wherever it travels. The parser does
-//! not know time ranges, limits of answers, or what the engine runs.
+//! `logs` parses selectors and stages, `labels` parses label filters, and `metric` parses metric expressions. Semantically invalid
+//! expressions are rejected here, so later stages can rely on a valid tree. Time ranges and result limits are checked during planning.
 //!
-//! Keywords and vector aggregations are read in any case, range aggregations and conversions as they are written in
-//! Loki's reference, as the published grammar `@grafana/lezer-logql` has it. A word means a keyword only where one may
-//! stand, so that any label can be named; right after `|` the name of a stage wins, and `| (json="x")` is the label.
+//! As in the published grammar `@grafana/lezer-logql`, keywords and vector aggregations are case-insensitive, while range aggregations and
+//! conversions are case-sensitive. Keywords are contextual, so a label can have any name. Directly after `|`, a stage name takes
+//! precedence, so a label with such a name needs parentheses: `| (json="x")`.
 
 mod labels;
 mod logs;
@@ -25,21 +24,21 @@ const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 struct Parser {
     tokens: Vec<(Token, TextPosition)>,
     at: usize,
-    /// Operators and calls so far: they bound the depth of the tree.
+    /// The number of operators and calls so far. Limiting it limits the depth of the tree.
     nodes: usize,
-    /// Parentheses that are open: with the nodes they bound the depth of the parser itself.
+    /// The number of open parentheses. Together with `nodes`, it limits the recursion depth.
     open: usize,
     regexes: usize,
-    /// Where each stage and each `unwrap` stands, in the order of the text.
+    /// The position of each stage and `unwrap`, in source order.
     stages: Vec<TextPosition>,
 }
 
-/// Reads a whole query.
+/// Parses a query.
 pub fn parse(text: &str) -> Result<Expr, QueryError> {
     Ok(parse_placed(text)?.0)
 }
 
-/// The same, and where each stage and each `unwrap` of all its selectors stands, in the order of the text.
+/// Like [`parse`], but also returns the position of each stage and `unwrap`, in source order.
 pub(super) fn parse_placed(text: &str) -> Result<(Expr, Vec<TextPosition>), QueryError> {
     let mut parser = Parser::new(text)?;
     let expr = parser.expr()?;
@@ -51,7 +50,7 @@ pub(super) fn parse_placed(text: &str) -> Result<(Expr, Vec<TextPosition>), Quer
     Ok((expr, parser.stages))
 }
 
-/// Reads a stream selector alone, as `/series` and `/labels` take it; `{}` selects every stream here.
+/// Parses a bare stream selector, as used by `/series` and `/labels`. Here `{}` is allowed and selects all streams.
 pub fn parse_selector(text: &str) -> Result<Vec<Matcher>, QueryError> {
     let mut parser = Parser::new(text)?;
     let matchers = parser.matchers()?;
@@ -59,7 +58,7 @@ pub fn parse_selector(text: &str) -> Result<Vec<Matcher>, QueryError> {
     Ok(matchers)
 }
 
-/// The query in the one way that every query with the same meaning is written, without its comments.
+/// Formats a query in canonical form, without comments.
 pub fn format_query(text: &str) -> Result<String, QueryError> {
     Ok(parse(text)?.to_string())
 }
@@ -77,7 +76,7 @@ impl Parser {
         &self.tokens[self.at].0
     }
 
-    /// The word after the next one.
+    /// Returns the token after the next one.
     fn peek_second(&self) -> &Token {
         &self.tokens[(self.at + 1).min(self.tokens.len() - 1)].0
     }
@@ -86,7 +85,7 @@ impl Parser {
         self.tokens[self.at].1
     }
 
-    /// Passes the next word; the last one is never passed.
+    /// Consumes the next token, unless it is the last.
     fn skip(&mut self) {
         self.at = (self.at + 1).min(self.tokens.len() - 1);
     }
@@ -107,7 +106,7 @@ impl Parser {
         found
     }
 
-    /// A keyword, in any case.
+    /// Returns true if the next token is the keyword `word`, ignoring case.
     fn is_word(&self, word: &str) -> bool {
         matches!(self.peek(), Token::Name(here) if here.eq_ignore_ascii_case(word))
     }
@@ -120,7 +119,7 @@ impl Parser {
         found
     }
 
-    /// The error that something else should stand here; what is no word at all is refused as such.
+    /// Returns a syntax error at the next token. If that token is a lexical error, returns that error instead.
     fn expected<T>(&self, expected: &str) -> Result<T, QueryError> {
         if let Token::Wrong(cause) = self.peek() {
             return Err(self.place().refuse(cause.clone()));
@@ -149,7 +148,7 @@ impl Parser {
         Ok(text)
     }
 
-    /// `("..")`, as `ip` takes it.
+    /// Parses a parenthesized string, such as the argument of `ip`.
     fn string_argument(&mut self) -> Result<String, QueryError> {
         self.symbol("(")?;
         let text = self.string()?;
@@ -157,7 +156,7 @@ impl Parser {
         Ok(text)
     }
 
-    /// A number with or without a sign; nothing is passed where none stands.
+    /// Parses an optionally signed number. Consumes nothing if there is none.
     fn signed_number(&mut self) -> Option<f64> {
         let (number, passed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
             (_, Token::Number(number), _) => (*number, 1),
@@ -169,7 +168,7 @@ impl Parser {
         Some(number)
     }
 
-    /// A duration in nanoseconds with or without a minus; nothing is passed where none stands.
+    /// Parses an optionally negative duration into nanoseconds. Consumes nothing if there is none.
     fn signed_duration(&mut self) -> Option<i64> {
         let (duration, passed) = match (self.peek_symbol(), self.peek(), self.peek_second()) {
             (_, Token::Duration(duration), _) => (*duration, 1),
@@ -180,7 +179,7 @@ impl Parser {
         Some(duration)
     }
 
-    /// At least one of what `item` reads, with commas between them.
+    /// Parses a non-empty comma-separated list.
     fn listed<T>(&mut self, item: impl Fn(&mut Self) -> Result<T, QueryError>) -> Result<Vec<T>, QueryError> {
         let mut items = vec![item(self)?];
         while self.take_symbol(",") {
@@ -194,10 +193,10 @@ impl Parser {
         self.bounded(self.nodes, "operators and calls")
     }
 
-    /// Opens a parenthesis that has been passed; `close` ends it.
+    /// Counts an opening parenthesis that was just consumed. Pair this with `close`.
     fn open(&mut self) -> Result<(), QueryError> {
         self.open += 1;
-        self.bounded(self.open, "parentheses within each other")
+        self.bounded(self.open, "nested parentheses")
     }
 
     fn close(&mut self) -> Result<(), QueryError> {
@@ -222,7 +221,7 @@ impl Parser {
         Ok(())
     }
 
-    /// A regular expression for lines; one that must name a capture where `captures` says so.
+    /// Parses a line regex. If `captures` is set, it must have a named capture.
     fn regex(&mut self, captures: bool) -> Result<String, QueryError> {
         let place = self.place();
         let text = self.string()?;
@@ -235,7 +234,7 @@ impl Parser {
     }
 
     fn expr(&mut self) -> Result<Expr, QueryError> {
-        // Parentheses around a log query; a metric query finds its own.
+        // Handle parentheses around a log query here. The metric parser handles its own.
         let opened = self.tokens.iter().take_while(|(token, _)| *token == Token::Symbol("(")).count();
         if !matches!(self.tokens[opened].0, Token::Symbol("{")) {
             return Ok(Expr::Metric(self.metric(0)?));
@@ -252,7 +251,7 @@ impl Parser {
     }
 }
 
-/// The same error at the place of what it is about.
+/// Replaces the position of a parse error.
 pub(super) fn moved(error: QueryError, place: TextPosition) -> QueryError {
     if let QueryError::Parse { cause, .. } = error { place.refuse(cause) } else { error }
 }

@@ -1,5 +1,4 @@
-//! The parser: expressions that are read and refused, and trees that are written and read back. `PROPTEST_CASES` makes
-//! each property run for as long as one likes.
+//! Tests for valid and invalid queries, and for formatting round trips. Set `PROPTEST_CASES` to run the property tests for longer.
 
 use proptest::prelude::*;
 
@@ -10,37 +9,37 @@ fn refusal(text: &str) -> String {
     parse(text).expect_err(text).to_string()
 }
 
-/// What stands behind the place of a refusal.
+/// Returns the parse error without its position.
 fn cause(text: &str) -> String {
     let refusal = refusal(text);
-    refusal.split_once(": ").expect("a place stands first").1.to_owned()
+    refusal.split_once(": ").expect("the error starts with a position").1.to_owned()
 }
 
 fn stages(text: &str) -> Vec<Stage> {
     let Expr::Logs(logs) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
-        panic!("a log query: {text}")
+        panic!("expected a log query: {text}")
     };
     logs.stages
 }
 
 fn metric_of(text: &str) -> MetricExpr {
     let Expr::Metric(metric) = parse(text).unwrap_or_else(|error| panic!("{text}: {error}")) else {
-        panic!("a metric query: {text}")
+        panic!("expected a metric query: {text}")
     };
     metric
 }
 
 #[test]
-fn a_health_check_is_read() {
+fn parses_the_health_check_query() {
     let vector = || Box::new(MetricExpr::Vector(1.0));
     let MetricExpr::Binary { op: BinaryOp::Add, left, right, .. } = metric_of("vector(1)+vector(1)") else {
-        panic!("a sum")
+        panic!("expected an addition")
     };
     assert_eq!((left, right), (vector(), vector()));
 }
 
 #[test]
-fn every_construct_has_one_way_to_be_written() {
+fn every_construct_has_a_canonical_form() {
     for (text, canonical) in [
         ("{foo=   \"bar\"}", "{foo=\"bar\"}"),
         ("{app=\"a\",b!~`x.*`,}", "{app=\"a\", b!~\"x.*\"}"),
@@ -93,7 +92,7 @@ fn every_construct_has_one_way_to_be_written() {
 }
 
 #[test]
-fn label_filters_bind_as_documented() {
+fn label_filter_precedence_follows_the_loki_docs() {
     let filter = |text: &str| match &stages(&format!("{{a=`b`}} | {text}"))[..] {
         [Stage::Labels(filter)] => filter.clone(),
         stages => panic!("{text}: {stages:?}"),
@@ -128,7 +127,7 @@ fn label_filters_bind_as_documented() {
 }
 
 #[test]
-fn any_label_can_be_named() {
+fn keywords_can_be_used_as_label_names() {
     for name in STAGES.into_iter().chain(["on", "by", "and", "or", "offset", "sum", "rate", "vector", "ip", "a:b", ":"])
     {
         for template in [
@@ -146,7 +145,7 @@ fn any_label_can_be_named() {
 }
 
 #[test]
-fn an_error_says_where_and_what_was_expected() {
+fn errors_report_the_position_and_the_expected_input() {
     for (text, expected) in [
         ("{app \"x\"}", "1, col 6: syntax error: expected one of = != =~ !~, found a string"),
         (
@@ -156,7 +155,7 @@ fn an_error_says_where_and_what_was_expected() {
         ("{a=\"b", "1, col 4: syntax error: the string that starts here is not closed"),
         ("{a=\"b\"} |= 'x'", "1, col 12: syntax error: unexpected character '\\''"),
         ("{a \"b\"} |= 'x'", "1, col 4: syntax error: expected one of = != =~ !~, found a string"),
-        ("sum(1 + 2)", "1, col 5: syntax error: expected series, such as those of count_over_time, found a number"),
+        ("sum(1 + 2)", "1, col 5: syntax error: expected a vector expression such as count_over_time(..), found a number"),
         (
             "",
             "1, col 1: syntax error: expected a stream selector such as {app=\"x\"}, a number, or a function such as count_over_time, found end of the query",
@@ -164,19 +163,20 @@ fn an_error_says_where_and_what_was_expected() {
         ("{a=~\"(\"}", "1, col 5: error parsing regexp \"(\""),
         ("{a=\"b\"}\n| json\n# a comment\n| regexp \"x\"", "4, col 10: at least one named capture"),
         ("{a=\"b\"} | unwrap", "1, col 17: syntax error: expected the name of a label, or duration(..)"),
-        ("{a=\"b\"} | unwrap x", "1, col 9: unwrap stands only within a range aggregation such as sum_over_time"),
+        ("{a=\"b\"} | unwrap x", "1, col 9: unwrap is only allowed inside a range aggregation such as sum_over_time"),
         (
             "{a=\"b\"} |",
             "1, col 10: syntax error: expected a label filter or one of json, logfmt, pattern, regexp, unpack, line_format, label_format, drop, keep, decolorize, unwrap, found end of the query",
         ),
-        ("{a=\"b\"}[5m]", "1, col 8: syntax error: expected a stage or the end: a range stands within count_over_time"),
+        ("{a=\"b\"}[5m]", "1, col 8: syntax error: expected a stage or the end of the query (a range is only valid in a function such as \
+         count_over_time"),
         ("{a=\"b\"} + 1", "1, col 9: syntax error: expected a stage or the end of the query, found \"+\""),
-        ("1 + {a=\"b\"}", "1, col 5: syntax error: expected a number or a function: records become numbers"),
+        ("1 + {a=\"b\"}", "1, col 5: syntax error: expected a number or a function (wrap a log query in a function"),
         (
             "rate({a=\"b\"}[0s])",
-            "1, col 14: syntax error: expected a duration above zero, such as 5m, found duration 0s",
+            "1, col 14: syntax error: expected a positive duration such as 5m, found duration 0s",
         ),
-        ("rate({a=\"b\"}[5])", "1, col 14: syntax error: expected a duration above zero, such as 5m, found number 5"),
+        ("rate({a=\"b\"}[5])", "1, col 14: syntax error: expected a positive duration such as 5m, found number 5"),
         (
             "foo({a=\"b\"}[5m])",
             "1, col 1: syntax error: expected a stream selector, a number, or one of count_over_time, rate,",
@@ -196,7 +196,7 @@ fn an_error_says_where_and_what_was_expected() {
 }
 
 #[test]
-fn what_has_no_meaning_is_refused() {
+fn semantically_invalid_queries_are_rejected() {
     for (text, expected) in [
         ("count_over_time({a=`b`} | unwrap x [5m])", "invalid aggregation count_over_time with unwrap"),
         ("bytes_rate({a=`b`} | unwrap x [5m])", "invalid aggregation bytes_rate with unwrap"),
@@ -210,23 +210,23 @@ fn what_has_no_meaning_is_refused() {
         ("quantile_over_time({a=`b`} | unwrap x [5m])", "expected a quantile, as in quantile_over_time(0.99, ..)"),
         ("rate(5, {a=`b`} [5m])", "parameter 5 not supported for operation rate"),
         ("sum(5, vector(1))", "parameter 5 not supported for operation sum"),
-        ("topk(vector(1))", "expected how many series, as in topk(10, ..)"),
+        ("topk(vector(1))", "expected the number of series, as in topk(10, ..)"),
         ("topk(0, vector(1))", "invalid parameter topk(0, ..)"),
         ("topk(1.5, vector(1))", "invalid parameter topk(1.5, ..)"),
         ("topk(4294967296, vector(1))", "invalid parameter topk(4294967296, ..)"),
         ("1 and vector(1)", "unexpected literal for left leg of logical/set binary operation (and)"),
         ("vector(1) unless (1 + 2)", "unexpected literal for right leg of logical/set binary operation (unless)"),
-        ("vector(1) + bool vector(1)", "bool is not allowed with \"+\": it takes a comparison such as >"),
-        ("1 > bool 2", "bool between two numbers is not allowed with \">\": it takes series on at least one side"),
+        ("vector(1) + bool vector(1)", "bool is not allowed with \"+\": it requires a comparison such as >"),
+        ("1 > bool 2", "bool between two numbers is not allowed with \">\": it requires a vector on at least one side"),
         ("vector(1) and on (a) group_left vector(1)", "group_left is not allowed with \"and\""),
-        ("vector(1) + on (a) group_right (b, a) vector(1)", "label \"a\" stands twice in \"on\""),
-        ("{a=`b`} | label_format x=y, x=`z`", "label \"x\" stands twice in label_format"),
+        ("vector(1) + on (a) group_right (b, a) vector(1)", "label \"a\" appears twice in \"on\""),
+        ("{a=`b`} | label_format x=y, x=`z`", "label \"x\" appears twice in label_format"),
         ("{a=`b`} | label_format __error__=y", "__error__ cannot be formatted"),
         ("{a=`b`} | label_format y=__error__", "__error__ cannot be formatted"),
         ("{a=`b`} |~ ip(`::1`)", "expected a string"),
         ("{a=`b`} | a =~ ip(`::1`)", "expected a string"),
         ("{a=`b`} | a > ip(`::1`)", "expected a number"),
-        ("label_replace(1, `a`, `b`, `c`, `d`)", "expected series"),
+        ("label_replace(1, `a`, `b`, `c`, `d`)", "expected a vector expression"),
         ("label_replace(vector(1), `a`, `b`, `c`, `(`)", "error parsing regexp"),
         ("sum_over_time({a=`b`} | unwrap x | json [5m])", "nothing else may follow unwrap"),
         ("rate({a=`b`} | json [5m] | logfmt)", "expected \")\""),
@@ -240,7 +240,7 @@ fn what_has_no_meaning_is_refused() {
 }
 
 #[test]
-fn a_selector_of_empty_compatible_matchers_is_refused() {
+fn a_selector_that_matches_only_empty_compatible_values_is_rejected() {
     for text in ["{}", "{a=\"\"}", "{a=~\".*\"}", "{a!=\"x\"}", "rate({a!~\"x\"}[1m])"] {
         assert!(refusal(text).contains("at least one regexp or equality matcher"), "{text}");
     }
@@ -250,12 +250,12 @@ fn a_selector_of_empty_compatible_matchers_is_refused() {
 }
 
 #[test]
-fn depth_length_and_regexes_are_bounded() {
-    assert!(refusal(&"(".repeat(9_000)).contains("too many parentheses"));
-    assert!(refusal(&format!("{}{{", "(".repeat(9_000))).contains("too many parentheses"));
-    assert!(refusal(&format!("{{a=`b`}} | {}", "(".repeat(9_000))).contains("too many parentheses"));
+fn depth_length_and_regex_count_are_limited() {
+    assert!(refusal(&"(".repeat(9_000)).contains("too many nested parentheses"));
+    assert!(refusal(&format!("{}{{", "(".repeat(9_000))).contains("too many nested parentheses"));
+    assert!(refusal(&format!("{{a=`b`}} | {}", "(".repeat(9_000))).contains("too many nested parentheses"));
     assert!(refusal(&"sum(".repeat(4_000)).contains("too many operators"));
-    assert!(refusal(&format!("rate({}", "(".repeat(4_000))).contains("too many parentheses"));
+    assert!(refusal(&format!("rate({}", "(".repeat(4_000))).contains("too many nested parentheses"));
     assert!(refusal(&format!("1{}", "+1".repeat(4_000))).contains("too many operators"));
     assert!(refusal(&format!("1{}", "^1".repeat(4_000))).contains("too many operators"));
     assert!(refusal(&format!("{{a=`b`}} | a=1 {}", "or a=1 ".repeat(999))).contains("too many operators"));
@@ -367,12 +367,12 @@ fn stage() -> impl Strategy<Value = Stage> {
 fn logs() -> impl Strategy<Value = LogExpr> {
     (prop::collection::vec(matcher(), 0..3), prop::collection::vec(stage(), 0..3)).prop_map(|(mut matchers, stages)| {
         matchers.push(Matcher { name: "app".into(), op: MatchOp::Equal, value: "x".into() });
-        LogExpr { matchers, stages: written(stages) }
+        LogExpr { matchers, stages: expressible(stages) }
     })
 }
 
-/// Without what no text can say: right behind a name of `drop` and `keep`, `!=` and `!~` compare that label.
-fn written(stages: Vec<Stage>) -> Vec<Stage> {
+/// Removes the stages that LogQL cannot express: directly after a label name in `drop` or `keep`, `!=` and `!~` parse as a label matcher.
+fn expressible(stages: Vec<Stage>) -> Vec<Stage> {
     let mut kept: Vec<Stage> = Vec::new();
     for stage in stages {
         let name = matches!(kept.last(), Some(Stage::Drop(list) | Stage::Keep(list)) if matches!(list.last(), Some(LabelChoice::Name(_))));
@@ -479,7 +479,7 @@ fn metric() -> impl Strategy<Value = MetricExpr> {
     })
 }
 
-/// Words that stand in queries, and some that do not.
+/// Valid and invalid LogQL tokens.
 const WORDS: [&str; 76] = [
     "{",
     "}",
@@ -566,7 +566,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_words_never_panic_and_what_is_read_reads_back(
+    fn random_tokens_never_panic_and_valid_queries_round_trip(
         words in prop::collection::vec(prop::sample::select(WORDS.to_vec()), 0..24),
     ) {
         for text in [words.concat(), words.join(" "), format!("{{a=`b`}} {}", words.join(" "))] {
@@ -577,7 +577,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_written_reads_back_the_same(logs in logs(), metric in metric()) {
+    fn formatted_trees_round_trip(logs in logs(), metric in metric()) {
         for expr in [Expr::Logs(logs.clone()), Expr::Metric(metric.clone())] {
             let text = expr.to_string();
             match parse(&text) {
@@ -589,7 +589,7 @@ proptest! {
     }
 
     #[test]
-    fn a_query_without_one_of_its_words_never_panics(expr in metric(), at in any::<prop::sample::Index>()) {
+    fn removing_a_token_from_a_query_never_panics(expr in metric(), at in any::<prop::sample::Index>()) {
         let text = expr.to_string();
         let words: Vec<&str> = text.split_inclusive(|c: char| !c.is_alphanumeric()).collect();
         let gone = at.index(words.len());

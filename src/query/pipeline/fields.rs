@@ -1,5 +1,5 @@
-//! The labels of one record on its way through a pipeline: its stream's, its metadata, and what stages set. Each name comes
-//! once. A label of the stream keeps its name; metadata, and what a parser finds, go by `name_extracted` where it is taken.
+//! The labels of a record inside a pipeline: stream labels, structured metadata, and labels set by stages. Names are unique. On a collision
+//! the stream label keeps its name, and the metadata or parsed label gets the suffix `_extracted`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,19 +7,19 @@ use std::fmt;
 use crate::label::{Labels, label_name};
 use crate::limits::{ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX};
 
-/// The label that says what a stage could not do.
+/// The label that holds the kind of a pipeline error.
 pub const ERROR: &str = "__error__";
-/// The label that says why.
+/// The label that holds the details of a pipeline error.
 pub const ERROR_DETAILS: &str = "__error_details__";
 
 const EXTRACTED: &str = "_extracted";
 
-/// The name that a label had before it was taken; `None` where it still has it.
+/// Strips the `_extracted` suffix. Returns `None` if there is none.
 fn unextracted(name: &str) -> Option<&str> {
     name.strip_suffix(EXTRACTED)
 }
 
-/// Whether a label that is stored under a name may be found by one of some names: also by the one it has where its own is taken.
+/// Returns true if the stored field `name` could appear as one of `names`, with or without the `_extracted` suffix.
 pub fn is_among(names: &[String], name: &str) -> bool {
     let name = &*label_name(name);
     names.iter().any(|wanted| wanted == name || unextracted(wanted) == Some(name))
@@ -28,33 +28,33 @@ pub fn is_among(names: &[String], name: &str) -> bool {
 /// Where a label comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The record's stream.
+    /// A stream label.
     Stream,
-    /// The record's metadata.
+    /// Structured metadata.
     Metadata,
-    /// A stage.
+    /// Extracted or set by a stage.
     Parsed,
 }
 
-/// What a stage could not do, as `__error__` names it.
+/// The kind of a pipeline error, as reported in `__error__`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The line is no JSON object.
+    /// The line is not a JSON object.
     Json,
-    /// The line is no logfmt, of `logfmt --strict` alone.
+    /// The line is not valid logfmt. Only reported with `--strict`.
     Logfmt,
-    /// A label could not be read as a sample.
+    /// An unwrapped label could not be converted to a number.
     Sample,
-    /// A label could not be compared.
+    /// A label could not be converted for a comparison.
     LabelFilter,
-    /// A template could not be written.
+    /// A template failed to render.
     Template,
-    /// More than one record may hold.
+    /// The record exceeds a limit on its labels.
     Limit,
 }
 
 impl Failure {
-    /// The value of `__error__`.
+    /// Returns the value of `__error__`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Json => "JSONParserErr",
@@ -67,7 +67,7 @@ impl Failure {
     }
 }
 
-/// A record has as many labels as it may.
+/// The per-record label limit that was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Full {
     Labels,
@@ -77,8 +77,8 @@ pub(super) enum Full {
 impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Labels => write!(f, "more than {FIELDS_PER_RECORD_MAX} labels of one record"),
-            Self::Bytes => write!(f, "more than {FIELD_BYTES_PER_RECORD_MAX} bytes of labels of one record"),
+            Self::Labels => write!(f, "the record has more than {FIELDS_PER_RECORD_MAX} labels"),
+            Self::Bytes => write!(f, "the record has more than {FIELD_BYTES_PER_RECORD_MAX} bytes of labels"),
         }
     }
 }
@@ -90,22 +90,22 @@ struct Field<'a> {
     origin: Origin,
 }
 
-/// The labels of one record. What stages set may be empty, which is as good as absent to whoever compares it.
+/// The labels of one record. Stages may set empty values, which filters treat as absent.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
-    /// Sorted by name, each once.
+    /// Sorted by name, without duplicates.
     fields: Vec<Field<'a>>,
     labels: &'a Labels,
     metadata: &'a [(&'a str, &'a str)],
-    /// Bytes of names and values that stages set.
+    /// The total size of the names and values set by stages.
     parsed_bytes: usize,
     stream_changed: bool,
-    /// Names that stages set and that no parsed label has any more.
+    /// Names that parsers must not set again, because a stage has already set or removed them.
     spent: Vec<Cow<'a, str>>,
 }
 
 impl<'a> Fields<'a> {
-    /// The labels of a record as it is stored.
+    /// Creates the labels of a stored record.
     pub fn new(labels: &'a Labels, metadata: &'a [(&'a str, &'a str)]) -> Self {
         let field =
             |(name, value)| Field { name: Cow::Borrowed(name), value: Cow::Borrowed(value), origin: Origin::Stream };
@@ -128,17 +128,16 @@ impl<'a> Fields<'a> {
         self.fields.binary_search_by(|field| (*field.name).cmp(name))
     }
 
-    /// The value of a label; `None` where there is none.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.find(name).ok().map(|at| &*self.fields[at].value)
     }
 
-    /// Name, value and origin, sorted by name.
+    /// Iterates over names, values and origins, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str, Origin)> + Clone {
         self.fields.iter().map(|field| (&*field.name, &*field.value, field.origin))
     }
 
-    /// Sets a label, also over one of another origin. No parser sets it after that.
+    /// Sets a label, replacing any existing one. Later parsers will not overwrite it.
     pub fn set(&mut self, name: impl Into<Cow<'a, str>>, value: impl Into<Cow<'a, str>>, origin: Origin) {
         let field = Field { name: name.into(), value: value.into(), origin };
         if origin != Origin::Parsed {
@@ -158,7 +157,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Removes a label; its value and origin where there was one.
+    /// Removes a label and returns its value and origin.
     pub fn remove(&mut self, name: &str) -> Option<(Cow<'a, str>, Origin)> {
         let at = self.find(name).ok()?;
         let field = self.fields.remove(at);
@@ -169,7 +168,7 @@ impl<'a> Fields<'a> {
         Some((field.value, field.origin))
     }
 
-    /// Removes labels that are not to stay.
+    /// Keeps only the labels for which `stays` returns true.
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&str, &str) -> bool) {
         for field in std::mem::take(&mut self.fields) {
             if stays(&field.name, &field.value) {
@@ -183,7 +182,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Keeps the accounts of a field that comes or goes.
+    /// Updates the size and change tracking for a field that is added (`comes`) or removed.
     fn count(&mut self, field: &Field<'_>, comes: bool) {
         let bytes = field.name.len() + field.value.len();
         match field.origin {
@@ -194,8 +193,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Sets what a parser found. A name that a stage has set before is not set again, so that of what is found twice, by
-    /// whichever parsers, the first value stands.
+    /// Sets a label extracted by a parser, unless a stage has already set that name. The first value wins, even across parsers.
     pub(super) fn extract(&mut self, name: Cow<'a, str>, value: Cow<'a, str>) -> Result<(), Full> {
         let name = if self.is_taken(&name) && !mutant!(ExtractedOverStored) { extracted(&name) } else { name };
         let parsed = self.find(&name).is_ok_and(|at| self.fields[at].origin == Origin::Parsed);
@@ -207,7 +205,7 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    /// Whether one more label fits.
+    /// Checks that another label fits within the per-record limits.
     pub(super) fn room_for(&self, name: &str, value: &str) -> Result<(), Full> {
         if self.fields.len() >= FIELDS_PER_RECORD_MAX {
             return Err(Full::Labels);
@@ -216,7 +214,7 @@ impl<'a> Fields<'a> {
         if bytes > FIELD_BYTES_PER_RECORD_MAX { Err(Full::Bytes) } else { Ok(()) }
     }
 
-    /// Whether a name belongs to the record as it is stored, or to what went wrong with it.
+    /// Returns true if the name is used by a stored label or reserved for errors.
     fn is_taken(&self, name: &str) -> bool {
         let in_metadata = |wanted: &str| self.metadata.iter().any(|(name, _)| label_name(name) == wanted);
         let moved = |name: &str| self.labels.get(name).is_some() && in_metadata(name);
@@ -227,41 +225,41 @@ impl<'a> Fields<'a> {
             || name == ERROR_DETAILS
     }
 
-    /// Says what a stage could not do. The last one stands.
+    /// Sets the error labels, replacing any earlier error.
     pub(super) fn fail(&mut self, failure: Failure, mut details: String) {
         details.truncate(details.floor_char_boundary(ERROR_DETAILS_BYTES_MAX));
         self.set(ERROR, failure.as_str(), Origin::Parsed);
         self.set(ERROR_DETAILS, details, Origin::Parsed);
     }
 
-    /// What went wrong, if something did.
+    /// Returns the value of `__error__`, if set.
     pub fn error(&self) -> Option<&str> {
         self.get(ERROR).filter(|error| !error.is_empty())
     }
 
-    /// All of them as one set; what is empty is left out.
+    /// Returns all non-empty labels as one set.
     pub fn folded(&self) -> Labels {
         Labels::new(self.iter().map(|(name, value, _)| (name, value)))
     }
 
-    /// The stream's labels as stages left them; `None` where they are as they were.
+    /// Returns the stream labels if a stage has changed them.
     pub fn stream(&self) -> Option<Labels> {
         self.stream_changed.then(|| Labels::new(self.of(Origin::Stream)))
     }
 
-    /// Those of one origin, sorted by name.
+    /// Iterates over the labels of one origin, sorted by name.
     pub fn of(&self, origin: Origin) -> impl Iterator<Item = (&str, &str)> + Clone {
         self.iter().filter(move |(.., of)| *of == origin).map(|(name, value, _)| (name, value))
     }
 }
 
-/// The name by which a metadata field of a record with these labels is shown and asked for.
+/// Returns the name under which a metadata field appears in queries and results, given the stream's labels.
 pub fn shown_name<'a>(labels: &Labels, name: &'a str) -> Cow<'a, str> {
     let name = label_name(name);
     if labels.get(&name).is_some() { extracted(&name) } else { name }
 }
 
-/// As [`label_name`], without a copy of a key that was copied before and is a name.
+/// Like [`label_name`], but reuses an owned key that is already a valid name.
 pub(super) fn named(key: Cow<'_, str>) -> Cow<'_, str> {
     match key {
         Cow::Borrowed(key) => label_name(key),

@@ -1,4 +1,4 @@
-//! Stages that write line and labels anew.
+//! Stages that rewrite the line or labels: `line_format`, `label_format`, `keep`, `drop` and `decolorize`.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ fn template(text: &str) -> Result<Template, QueryError> {
     Template::new(text).map_err(|why| refuse_text("template", text, why))
 }
 
-/// What a template makes of a record; on an error it says so in the labels.
+/// Renders a template for a record. On failure, sets the error labels and returns `None`.
 fn rendered(template: &Template, timestamp: i64, record: &mut Processed<'_>) -> Option<String> {
     let lookup = |name: &str| record.fields.get(name);
     let text = template.render(&Context { line: &record.line, timestamp, lookup: &lookup });
@@ -28,11 +28,11 @@ fn rendered(template: &Template, timestamp: i64, record: &mut Processed<'_>) -> 
     }
 }
 
-/// `| line_format`. A template that fails leaves the line as it is.
+/// The `| line_format` stage. If the template fails, the line is unchanged.
 pub(super) struct LineWriter(Template);
 
 impl LineWriter {
-    /// A parse error where the template is none.
+    /// Returns a parse error if the template is invalid.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         template(text).map(Self)
     }
@@ -49,17 +49,17 @@ impl LineWriter {
 }
 
 enum Source {
-    /// Another label, which goes.
+    /// Renames the given label.
     Rename(String),
     Template(Template),
 }
 
-/// `| label_format`: from left to right, each assignment sees what those before it made. A template that fails leaves
-/// its label as it is.
+/// The `| label_format` stage. Assignments run from left to right and see the results of earlier ones. If a template fails, its label is
+/// unchanged.
 pub(super) struct LabelWriter(Vec<(String, Source)>);
 
 impl LabelWriter {
-    /// A parse error where a template is none.
+    /// Returns a parse error if a template is invalid.
     pub(super) fn new(formats: &[LabelFormat]) -> Result<Self, QueryError> {
         let writer = |format: &LabelFormat| {
             let source = match &format.source {
@@ -99,14 +99,14 @@ impl LabelWriter {
     }
 }
 
-/// `| keep` and `| drop`. What `keep` does not name goes, but for `__error__` and `__error_details__`.
+/// The `| keep` and `| drop` stages. `keep` never removes `__error__` or `__error_details__`.
 pub(super) struct Keep {
     choices: Vec<(String, Option<LabelPattern>)>,
     chosen_stay: bool,
 }
 
 impl Keep {
-    /// `| keep` where what is chosen stays, `| drop` where it goes; a parse error where an expression is refused.
+    /// Compiles `| keep` if `chosen_stay` is true, and `| drop` otherwise. Returns a parse error if a regex is invalid.
     pub(super) fn new(choices: &[LabelChoice], chosen_stay: bool) -> Result<Self, QueryError> {
         let choice = |choice: &LabelChoice| match choice {
             LabelChoice::Name(name) => Ok((name.clone(), None)),
@@ -127,7 +127,7 @@ impl Keep {
     }
 }
 
-/// `| decolorize`: without ANSI sequences.
+/// The `| decolorize` stage, which removes ANSI escape sequences.
 pub(super) fn decolorize(line: &mut Cow<'_, str>) {
     if let Some(plain) = decolorized(line) {
         *line = Cow::Owned(plain);
@@ -135,17 +135,17 @@ pub(super) fn decolorize(line: &mut Cow<'_, str>) {
 }
 
 const ESCAPE: u8 = 0x1b;
-/// U+009B, which stands for `ESC [`, as UTF-8 writes it.
+/// The UTF-8 encoding of U+009B, the single-character form of `ESC [`.
 const CONTROL: &[u8] = b"\xc2\x9b";
 
-/// A line without its control sequences as ECMA-48 has them; `None` where it has none.
+/// Removes ECMA-48 control sequences. Returns `None` if the line has none.
 fn decolorized(line: &str) -> Option<String> {
     if !line.as_bytes().contains(&ESCAPE) && memmem::find(line.as_bytes(), CONTROL).is_none() {
         return None;
     }
     let mut plain = String::with_capacity(line.len());
     let (mut kept, mut at) = (0, 0);
-    // Once a string is not ended, none after it is.
+    // If one control string has no terminator, no later one has either, so stop searching.
     let mut ends = true;
     while at < line.len() {
         match sequence(&line.as_bytes()[at..], &mut ends) {
@@ -161,7 +161,7 @@ fn decolorized(line: &str) -> Option<String> {
     Some(plain)
 }
 
-/// How long the control sequence is that a text begins with; `None` where it begins with none.
+/// Returns the length of the control sequence at the start of `text`, if any.
 fn sequence(text: &[u8], ends: &mut bool) -> Option<usize> {
     let run = |from: usize, low: u8, high: u8| {
         from + text[from..].iter().take_while(|byte| (low..=high).contains(byte)).count()

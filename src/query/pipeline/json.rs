@@ -1,9 +1,8 @@
-//! `| json`: the scalars of a line's object as labels, or the values that lie at given paths. Numbers stay as they are
-//! written, and nothing is copied that needs no unescaping.
+//! The `| json` parser. Extracts all scalars of a JSON object, or the values at given paths, as labels. Numbers keep their original text,
+//! and strings are copied only if they need unescaping.
 //!
-//! A line begins with a JSON object as RFC 8259 has it, or nothing is found in it. What follows the object is not read, and neither is
-//! what follows a value that a path leads to: there a line may break off. Of a key that comes twice in an object the first value
-//! stands.
+//! The line must start with a JSON object (RFC 8259). Text after the object, or after the value that a path selects, is ignored, so the
+//! line may be truncated there. If a key occurs twice in an object, the first value wins.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,24 +17,24 @@ use crate::query::ast::Extraction;
 use crate::query::error::QueryError;
 use crate::query::pattern::refuse_text;
 
-/// What stands at a place of a document.
+/// A JSON value.
 #[derive(Debug, PartialEq)]
 pub(super) enum Value<'a> {
-    /// Unescaped.
+    /// An unescaped string.
     Text(Cow<'a, str>),
-    /// A number, `true` or `false`, as it is written.
+    /// The source text of a number or boolean.
     Plain(&'a str),
     Null,
-    /// An object or array, as it is written.
+    /// The source text of an object or array.
     Nested(&'a str),
 }
 
-/// Reads a document from its beginning to its end.
+/// A streaming JSON reader.
 pub(super) struct Reader<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// Whether strings may hold control characters as they are.
+    /// Whether strings may contain unescaped control characters.
     lenient: bool,
 }
 
@@ -59,7 +58,7 @@ impl<'a> Reader<'a> {
         Err(Broken { failure: Failure::Json, details })
     }
 
-    /// The next byte that is no white space, without taking it.
+    /// Skips whitespace and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         let space = self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
         self.at += space;
@@ -74,12 +73,12 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Checks that nothing follows.
+    /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Read<()> {
         if self.peek().is_some() { self.expected("the end of the line") } else { Ok(()) }
     }
 
-    /// One value of any form.
+    /// Reads a value of any type.
     pub(super) fn value(&mut self) -> Read<Value<'a>> {
         match self.peek() {
             Some(b'"') => Ok(Value::Text(self.string()?)),
@@ -101,7 +100,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An object; `each` reads the value of each key.
+    /// Reads an object. `each` is called with each key and must read its value.
     pub(super) fn object(&mut self, each: &mut dyn FnMut(&mut Self, Cow<'a, str>) -> Read<()>) -> Read<()> {
         self.take(b'{', "an object")?;
         self.deeper()?;
@@ -123,7 +122,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An array; `each` reads each item, by its position.
+    /// Reads an array. `each` is called with each index and must read the item.
     fn array(&mut self, each: &mut dyn FnMut(&mut Self, usize) -> Read<()>) -> Read<()> {
         self.take(b'[', "an array")?;
         self.deeper()?;
@@ -182,7 +181,7 @@ impl<'a> Reader<'a> {
         Ok(&self.text[start..self.at])
     }
 
-    /// Takes one byte where it is one of these.
+    /// Consumes the next byte if it is in `any`.
     fn skip(&mut self, any: &[u8]) -> bool {
         let found = self.rest().first().is_some_and(|byte| any.contains(byte));
         self.at += usize::from(found);
@@ -195,7 +194,7 @@ impl<'a> Reader<'a> {
         if digits == 0 { self.expected("a digit") } else { Ok(()) }
     }
 
-    /// A string, whose opening quote is next.
+    /// Reads a string, starting at its opening quote.
     fn string(&mut self) -> Read<Cow<'a, str>> {
         self.at += 1;
         let mut unescaped: Option<String> = None;
@@ -224,7 +223,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An escape sequence, whose backslash is next. Half of a surrogate pair is U+FFFD.
+    /// Reads an escape sequence, starting at its backslash. An unpaired surrogate becomes U+FFFD.
     fn escape(&mut self) -> Read<char> {
         self.at += 1;
         let character = match self.rest().first() {
@@ -255,30 +254,30 @@ impl<'a> Reader<'a> {
             return Ok(char::REPLACEMENT_CHARACTER);
         }
         let pair = 0x1_0000 + ((first - 0xd800) << 10) + (second - 0xdc00);
-        Ok(char::from_u32(pair).expect("a pair of surrogates is a character"))
+        Ok(char::from_u32(pair).expect("a surrogate pair encodes a valid character"))
     }
 
     fn hex(&mut self) -> Read<u32> {
         let digits = self.rest().get(..4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let Some(digits) = digits else { return self.expected("four hexadecimal digits") };
         self.at += 4;
-        Ok(digits.iter().fold(0, |code, digit| code * 16 + char::from(*digit).to_digit(16).expect("just checked")))
+        Ok(digits.iter().fold(0, |code, digit| code * 16 + char::from(*digit).to_digit(16).expect("the digits were checked above")))
     }
 }
 
-/// What a quoted text stands for; `None` where it holds an escape that JSON does not know.
+/// Unescapes a quoted string. Returns `None` if it has an invalid JSON escape.
 pub(super) fn unescaped(quoted: &str) -> Option<Cow<'_, str>> {
     Reader { text: quoted, at: 0, depth: 0, lenient: true }.string().ok()
 }
 
-/// A key or a position on the way to a value.
+/// An object key or array index in a path.
 #[derive(Debug, PartialEq)]
 enum PathStep {
     Key(String),
     Position(usize),
 }
 
-/// `a.b[0]["c d"]`: the way to a value.
+/// A JSON path such as `a.b[0]["c d"]`.
 #[derive(Debug, PartialEq)]
 struct Path(Vec<PathStep>);
 
@@ -293,8 +292,8 @@ impl Path {
                 let value = reader.value().map_err(|error| refuse(&error.details))?;
                 let part = match value {
                     Value::Text(key) => PathStep::Key(key.into_owned()),
-                    Value::Plain(number) => PathStep::Position(number.parse().map_err(|_| refuse("no position"))?),
-                    Value::Null | Value::Nested(_) => return Err(refuse("neither a key nor a position in brackets")),
+                    Value::Plain(number) => PathStep::Position(number.parse().map_err(|_| refuse("invalid array index"))?),
+                    Value::Null | Value::Nested(_) => return Err(refuse("expected a quoted key or an array index in brackets")),
                 };
                 parts.push(part);
                 reader.take(b']', "\"]\"").map_err(|error| refuse(&error.details))?;
@@ -303,17 +302,17 @@ impl Path {
                 let key = if parts.is_empty() {
                     rest
                 } else {
-                    rest.strip_prefix('.').ok_or_else(|| refuse("no \".\" or \"[\" after a part"))?
+                    rest.strip_prefix('.').ok_or_else(|| refuse("expected \".\" or \"[\" between path elements"))?
                 };
                 let end = key.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(key.len());
                 if end == 0 || key.starts_with(|first: char| first.is_ascii_digit()) {
-                    return Err(refuse("no key"));
+                    return Err(refuse("expected a key"));
                 }
                 parts.push(PathStep::Key(key[..end].to_owned()));
                 rest = &key[end..];
             }
             if parts.len() > JSON_DEPTH_MAX {
-                return Err(refuse("too many parts"));
+                return Err(refuse("too many path elements"));
             }
             if rest.is_empty() {
                 return Ok(Self(parts));
@@ -321,7 +320,7 @@ impl Path {
         }
     }
 
-    /// The value there; `None` where there is none.
+    /// Returns the value at the path, if any.
     fn find<'a>(parts: &[PathStep], reader: &mut Reader<'a>) -> Read<Option<Value<'a>>> {
         let Some((part, rest)) = parts.split_first() else { return reader.value().map(Some) };
         let mut found = None;
@@ -340,16 +339,16 @@ impl Path {
             (PathStep::Position(wanted), Some(b'[')) => reader.array(&mut |reader, at| visit(reader, at == *wanted)),
             (PathStep::Key(_) | PathStep::Position(_), _) => reader.value().map(|_| ()),
         };
-        // What is broken behind it is not asked for.
+        // Ignore syntax errors after the value.
         if found.is_none() { read.map(|()| None) } else { Ok(found) }
     }
 }
 
-/// `| json`, with or without paths.
+/// The `| json` stage, with or without paths.
 pub(super) struct Json(Vec<(String, Path)>);
 
 impl Json {
-    /// A parse error where a path is none.
+    /// Returns a parse error if a path is invalid.
     pub(super) fn new(extractions: &[Extraction]) -> Result<Self, QueryError> {
         let path = |extraction: &Extraction| Ok((extraction.label.clone(), Path::new(&extraction.expression)?));
         extractions.iter().map(path).collect::<Result<_, _>>().map(Self)
@@ -378,16 +377,16 @@ impl Parser for Json {
     }
 }
 
-/// The scalars of an object under way.
+/// The scalars collected while flattening an object.
 #[derive(Default)]
 struct Flat<'l> {
     scalars: Vec<(Cow<'l, str>, Cow<'l, str>)>,
     bytes: usize,
-    /// The name of the object that is being read; empty at the top.
+    /// The flattened name of the current object. Empty at the top level.
     prefix: String,
 }
 
-/// Hands on the scalars of an object, keys of nested ones joined by `_`. Arrays and `null` are passed over.
+/// Extracts the scalars of an object, joining nested keys with `_`. Skips arrays and `null`.
 fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
     let mut flat = Flat::default();
     let mut reader = Reader::new(line);
@@ -403,8 +402,7 @@ fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
     flat.scalars.into_iter().try_for_each(|(name, value)| Ok(found(name, value)?))
 }
 
-/// Where the scalars of a line's object stand, by the names that `| json` without paths gives them; those up to where
-/// the line is no object any more.
+/// Maps each label that a plain `| json` would extract to its JSON path. Stops at the first syntax error.
 pub(in crate::query) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     type Paths = BTreeMap<String, Vec<String>>;
     fn walk(reader: &mut Reader<'_>, path: &mut Vec<String>, paths: &mut Paths) -> Read<()> {
@@ -420,7 +418,7 @@ pub(in crate::query) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
         })
     }
     let mut paths = Paths::new();
-    // A line that breaks off has told what it could.
+    // On a syntax error, keep the paths found so far.
     let _ = walk(&mut Reader::new(line), &mut Vec::new(), &mut paths);
     paths
 }
@@ -445,7 +443,7 @@ impl<'l> Flat<'l> {
         })
     }
 
-    /// A line that holds too much is refused before it takes too much memory.
+    /// Adds a scalar. Checks the per-record limits as it goes, to bound memory use.
     fn add(&mut self, name: Cow<'l, str>, value: Value<'l>) -> Read<()> {
         let value = match value {
             Value::Text(text) => text,

@@ -1,6 +1,7 @@
-//! Conditions on labels, as text and as what text stands for. A label that cannot be read as what it is compared with
-//! sets `__error__`, where nothing is said there yet, and lets the record pass. A record without the label does not pass,
-//! and one whose label is empty is one without it.
+//! Label filters, which compare a label as a string, number, duration, size or IP address.
+//!
+//! If a value cannot be converted, the record passes and `__error__` is set, unless it is already set. In non-string comparisons, a record
+//! whose label is missing or empty does not pass.
 
 use super::fields::{ERROR, ERROR_DETAILS, Failure, Fields};
 use crate::query::ast::{Compare, LabelFilter, MatchOp};
@@ -9,9 +10,9 @@ use crate::query::ip::IpRange;
 use crate::query::pattern::{LabelPattern, refuse_text};
 use crate::query::quantity;
 
-/// A condition, ready to run.
+/// A compiled label filter.
 pub(super) enum LabelCondition {
-    /// `=~""`, which an empty text box of a dashboard leaves behind: every record passes.
+    /// `=~""`, which matches every record. Dashboards produce it from an empty text box.
     Anything,
     Text {
         name: String,
@@ -42,7 +43,7 @@ pub(super) enum LabelCondition {
 }
 
 impl LabelCondition {
-    /// A parse error where an expression or a range of addresses is none.
+    /// Returns a parse error if a regex or IP range is invalid.
     pub(super) fn new(filter: &LabelFilter) -> Result<Self, QueryError> {
         let both = |left: &LabelFilter, right: &LabelFilter| {
             Ok::<_, QueryError>((Box::new(Self::new(left)?), Box::new(Self::new(right)?)))
@@ -64,7 +65,7 @@ impl LabelCondition {
         })
     }
 
-    /// Adds the names of the labels that it looks at.
+    /// Appends the names of the labels that the filter reads.
     pub(super) fn add_names(&self, names: &mut Vec<String>) {
         match self {
             Self::Anything => {}
@@ -79,7 +80,7 @@ impl LabelCondition {
         }
     }
 
-    /// Whether a record passes.
+    /// Returns true if the record passes.
     pub(super) fn holds(&self, fields: &mut Fields<'_>) -> bool {
         match self {
             Self::Anything => true,
@@ -89,7 +90,7 @@ impl LabelCondition {
                 compare(fields, name, *op, value, "a duration", quantity::nanoseconds)
             }
             Self::Bytes { name, op, value } => compare(fields, name, *op, value, "a number of bytes", quantity::bytes),
-            // An address is asked for of records without errors alone.
+            // Records with an error always pass an IP filter.
             Self::Ip { name, negative, range } => {
                 fields.error().is_some() || value(fields, name).is_some_and(|text| range.holds(text) != *negative)
             }
@@ -99,7 +100,7 @@ impl LabelCondition {
     }
 }
 
-/// The value of a label that is compared as anything but text; what went wrong is text alone.
+/// Returns a label's value for a non-string comparison. Empty values and the error labels count as missing.
 fn value<'a>(fields: &'a Fields<'_>, name: &str) -> Option<&'a str> {
     fields.get(name).filter(|text| !text.is_empty() && name != ERROR && name != ERROR_DETAILS)
 }
@@ -122,12 +123,12 @@ fn compare<T: PartialOrd>(
     true
 }
 
-/// A number as Go reads it, but for hexadecimal ones.
+/// Parses a float as Go does, except for hexadecimal floats.
 pub(super) fn number(text: &str) -> Option<f64> {
     let number: f64 = text.parse().ok()?;
     let digits = text.bytes().any(|byte| byte.is_ascii_digit());
     let signed = text.starts_with(['+', '-']);
-    // Out of range, or a sign before what is no number.
+    // Go rejects overflow and a signed NaN.
     let refused = (number.is_infinite() && digits) || (number.is_nan() && signed);
     (!refused).then_some(number)
 }

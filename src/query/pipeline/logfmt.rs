@@ -1,7 +1,7 @@
-//! `| logfmt`: `key=value` and `key="quoted value"`, with white space between them, as labels.
+//! The `| logfmt` parser. Extracts whitespace-separated `key=value` and `key="quoted value"` pairs as labels.
 //!
-//! A key without `=` has the empty value. A value that is not quoted holds no `=` and no `"`; a quoted one knows the
-//! escapes of JSON. What is not of this form is passed over up to the next white space, or with `--strict` ends the parsing.
+//! A key without `=` has an empty value. Unquoted values cannot contain `=` or `"`, and quoted values use JSON escapes. Malformed input is
+//! skipped up to the next whitespace, or stops parsing with `--strict`.
 
 use std::borrow::Cow;
 
@@ -12,11 +12,11 @@ use super::{Broken, Failure, Found, Parser};
 use crate::label::label_name;
 use crate::query::ast::Extraction;
 
-/// `| logfmt`, with or without names of keys.
+/// The `| logfmt` stage.
 pub(super) struct Logfmt {
     strict: bool,
     keep_empty: bool,
-    /// Label and key; none: all keys.
+    /// The (label, key) pairs to extract. Empty means all keys.
     keys: Vec<(String, String)>,
 }
 
@@ -56,7 +56,7 @@ struct Scanner<'l> {
 }
 
 impl<'l> Scanner<'l> {
-    /// Bytes from here on up to the first that is one of these, or white space.
+    /// Returns the number of bytes before the next whitespace or byte in `ends`.
     fn until(&self, ends: &[u8]) -> usize {
         let rest = &self.line.as_bytes()[self.at..];
         rest.iter().position(|byte| *byte <= b' ' || ends.contains(byte)).unwrap_or(rest.len())
@@ -72,10 +72,10 @@ impl<'l> Scanner<'l> {
 
     fn unexpected<T>(&self) -> Result<T, Broken> {
         let found = self.line[self.at..].chars().next();
-        self.broken(&found.map_or("an unexpected end".to_owned(), |found| format!("unexpected {found:?}")))
+        self.broken(&found.map_or("unexpected end of line".to_owned(), |found| format!("unexpected {found:?}")))
     }
 
-    /// The next pair; `None` at the end. What is no pair was passed over.
+    /// Returns the next pair, or `None` at the end of the line. After an error, the malformed text has been skipped.
     fn next(&mut self) -> Option<Result<(&'l str, Cow<'l, str>), Broken>> {
         let rest = &self.line.as_bytes()[self.at..];
         self.at += rest.iter().position(|byte| *byte > b' ')?;
@@ -110,14 +110,14 @@ impl<'l> Scanner<'l> {
 
     fn quoted(&mut self) -> Result<Cow<'l, str>, Broken> {
         let rest = &self.line[self.at..];
-        let Some(end) = closing_quote(rest) else { return self.broken("a quote that is never closed") };
-        let Some(value) = unescaped(&rest[..=end]) else { return self.broken("a quoted value with an unknown escape") };
+        let Some(end) = closing_quote(rest) else { return self.broken("unterminated quoted value") };
+        let Some(value) = unescaped(&rest[..=end]) else { return self.broken("invalid escape in quoted value") };
         self.at += end + 1;
         Ok(value)
     }
 }
 
-/// Where the quote closes that a text begins with.
+/// Returns the index of the quote that closes the string at the start of `text`.
 fn closing_quote(text: &str) -> Option<usize> {
     let mut at = 1;
     loop {

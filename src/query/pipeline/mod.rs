@@ -1,8 +1,6 @@
-//! What a record goes through after its stream was selected: line filters, parsers that find labels in the line,
-//! conditions on labels, and stages that write line and labels anew.
+//! The log pipeline, which runs on each record of the selected streams: line filters, parsers, label filters and formatters.
 //!
-//! A record is never lost to an error: what a stage cannot do is said in the labels `__error__` and
-//! `__error_details__`, and the record goes on. This room does not know where records are stored, nor who asks.
+//! An error never drops a record. The failing stage sets the labels `__error__` and `__error_details__`, and processing continues.
 
 mod fields;
 mod format;
@@ -37,41 +35,39 @@ use labels::LabelCondition;
 use logfmt::Logfmt;
 use regexp::Regexp;
 
-/// A record as it is stored.
+/// A stored record, as input to a pipeline.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Its line.
     pub line: &'a str,
-    /// Its stream's labels.
+    /// The stream labels.
     pub labels: &'a Labels,
-    /// Its metadata, in the order it was sent.
+    /// Structured metadata, in the order it was sent.
     pub metadata: &'a [(&'a str, &'a str)],
 }
 
-/// A record as a pipeline leaves it.
+/// A record after pipeline processing.
 #[derive(Clone, Debug)]
 pub struct Processed<'a> {
-    /// The line.
     pub line: Cow<'a, str>,
-    /// Labels, metadata, and what was found in the line.
+    /// Stream labels, metadata and extracted labels.
     pub fields: Fields<'a>,
 }
 
-/// Takes what a parser finds, name and value.
+/// A callback that receives each name and value that a parser extracts.
 type Found<'f, 'l> = &'f mut dyn FnMut(Cow<'l, str>, Cow<'l, str>) -> Result<(), Full>;
 
-/// Why a parser stopped within a line.
+/// A failure to parse a line.
 #[derive(Debug, PartialEq, Eq)]
 struct Broken {
     failure: Failure,
     details: String,
 }
 
-/// Finds labels in a line.
+/// Extracts labels from a line.
 trait Parser {
-    /// Hands on what the line holds, in its order; an error where the line is not what the parser reads, or holds too much.
+    /// Calls `found` for each label in order. Fails if the line is malformed or exceeds a per-record limit.
     fn parse<'l>(&'l self, line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken>;
 }
 
@@ -82,7 +78,7 @@ impl From<Full> for Broken {
 }
 
 impl<'a> Processed<'a> {
-    /// The record before any stage.
+    /// Wraps a record that no stage has processed yet.
     pub fn new(record: &Record<'a>) -> Self {
         Self { line: Cow::Borrowed(record.line), fields: Fields::new(record.labels, record.metadata) }
     }
@@ -91,7 +87,7 @@ impl<'a> Processed<'a> {
         let Self { line, fields } = self;
         let parsed = match line {
             Cow::Borrowed(line) => parser.parse(line, &mut |name, value| fields.extract(name, value)),
-            // What was written by a stage may be replaced by another, so nothing is borrowed from it.
+            // A later stage may replace a rewritten line, so labels must not borrow from it.
             Cow::Owned(line) => parser
                 .parse(line, &mut |name, value| fields.extract(name.into_owned().into(), value.into_owned().into())),
         };
@@ -101,7 +97,7 @@ impl<'a> Processed<'a> {
     }
 }
 
-/// A stage, ready to run.
+/// A compiled stage.
 enum Step {
     Filter(LineFilters),
     Json(Json),
@@ -116,7 +112,7 @@ enum Step {
     Decolorize,
 }
 
-/// `| pattern`: what lies between its literals.
+/// The `| pattern` parser.
 struct CaptureParser(Capture);
 
 impl Parser for CaptureParser {
@@ -128,23 +124,23 @@ impl Parser for CaptureParser {
     }
 }
 
-/// The stages of a query, ready to run.
+/// A compiled pipeline.
 pub struct Pipeline {
     leading: LineFilters,
-    /// Conditions on labels as they are stored, and the names of those labels.
+    /// The label filters that precede all parsers and formatters, and so see only stored labels. `names` lists the labels they read.
     stored: Vec<LabelCondition>,
     names: Vec<String>,
     steps: Vec<Step>,
 }
 
-/// What the conditions on stored labels say of a record.
+/// The result of evaluating the filters on stored labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is left out.
+    /// The record is dropped.
     Fails,
-    /// It goes on as it is.
+    /// The record passes unchanged.
     Passes,
-    /// It goes on, with an error: only [`Pipeline::run`] says which.
+    /// The record passes with an error. Use [`Pipeline::run`] to get the error labels.
     PassesWithError,
 }
 
@@ -152,9 +148,9 @@ impl Pipeline {
     /// Compiles the stages.
     ///
     /// # Errors
-    /// `QueryError::Parse` where an expression, pattern or template is refused, or there are too many of them.
+    /// `QueryError::Parse` if a regex, pattern or template is invalid, or the templates contain too many regexes.
     pub fn new(stages: &[Stage]) -> Result<Self, QueryError> {
-        // Filters up to the first stage that may write the line see it as it is stored, so they can come first.
+        // Line filters before the first stage that may rewrite the line see the stored line, so they can run first.
         let written = stages.iter().position(writes_line).unwrap_or(stages.len());
         let is_filter = |stage: &&Stage| matches!(stage, Stage::Filter(_));
         let (before, after) = stages.split_at(written);
@@ -175,22 +171,22 @@ impl Pipeline {
         Ok(Self { leading: LineFilters::new(&leading)?, stored, names, steps })
     }
 
-    /// Whether the stages begin with conditions on labels as they are stored.
+    /// Returns true if the pipeline starts with filters on stored labels.
     pub fn has_conditions(&self) -> bool {
         !self.stored.is_empty()
     }
 
-    /// Whether there are no other stages than these and [`Pipeline::leading`].
+    /// Returns true if the pipeline has only filters on stored labels and [`Pipeline::leading`] line filters.
     pub fn is_judged(&self) -> bool {
         self.steps.is_empty()
     }
 
-    /// Whether these look at a metadata field of this name.
+    /// Returns true if the filters on stored labels read this metadata field.
     pub fn tells(&self, name: &str) -> bool {
         is_among(&self.names, name)
     }
 
-    /// What they say of a record with these labels; `metadata` are at least the fields that [`Pipeline::tells`].
+    /// Evaluates the filters on stored labels. `metadata` must include every field for which [`Pipeline::tells`] is true.
     pub fn verdict(&self, labels: &Labels, metadata: &[(&str, &str)]) -> Verdict {
         let is_error = || labels.get(ERROR).is_some() || metadata.iter().any(|(name, _)| *name == ERROR);
         if self.stored.is_empty() && !is_error() {
@@ -205,8 +201,8 @@ impl Pipeline {
         }
     }
 
-    /// The names of the labels that decide whether a record passes, where there is one `| json` stage and then nothing but
-    /// conditions: [`Pipeline::telling`] finds them in lines then.
+    /// If the remaining stages are one `| json` followed only by label filters, returns the names of all filtered labels. Pass them to
+    /// [`Pipeline::telling`].
     pub fn asks_json(&self) -> Option<Vec<String>> {
         let [Step::Json(_), conditions @ ..] = self.steps.as_slice() else { return None };
         let mut names = self.names.clone();
@@ -217,24 +213,24 @@ impl Pipeline {
         Some(names)
     }
 
-    /// The variables of a line that labels of some names depend on, whatever the others are: also in any other line of its
-    /// template. `None` where that cannot be proven.
+    /// Returns the indexes of the template variables that the labels in `names` depend on. The result holds for every line with the same
+    /// template as `line`. Returns `None` if that cannot be proven.
     pub fn telling(&self, names: &[String], line: &str, varying: &[Varying]) -> Option<Vec<usize>> {
         let Some(Step::Json(json)) = self.steps.first() else { return None };
         proof::telling(json, line, varying, &|name| is_among(names, name))
     }
 
-    /// The conditions on the line as it is stored. [`Pipeline::run`] takes them for granted.
+    /// Returns the line filters that apply to the stored line. [`Pipeline::run`] assumes that the caller has applied them.
     pub fn leading(&self) -> &LineFilters {
         &self.leading
     }
 
-    /// Whether there is nothing else.
+    /// Returns true if the pipeline has only [`Pipeline::leading`] line filters.
     pub fn is_plain(&self) -> bool {
         self.stored.is_empty() && self.steps.is_empty()
     }
 
-    /// What becomes of a record whose line passes [`Pipeline::leading`]; `None` where a stage leaves it out.
+    /// Runs the pipeline on a record that has passed [`Pipeline::leading`]. Returns `None` if a stage drops it.
     pub fn run<'a>(&'a self, record: &Record<'a>) -> Option<Processed<'a>> {
         let mut processed = Processed::new(record);
         let passes = self.stored.iter().all(|condition| condition.holds(&mut processed.fields))
@@ -243,7 +239,7 @@ impl Pipeline {
     }
 }
 
-/// Whether the stages after this one may see another line.
+/// Returns true if the stage may rewrite the line.
 fn writes_line(stage: &Stage) -> bool {
     match stage {
         Stage::LineFormat(_) | Stage::Decolorize | Stage::Unpack => true,
@@ -295,7 +291,7 @@ impl Step {
         }
     }
 
-    /// Whether the record goes on.
+    /// Runs the stage. Returns false if it drops the record.
     fn run<'a>(&'a self, timestamp: i64, record: &mut Processed<'a>) -> bool {
         match self {
             Self::Filter(filters) => return filters.matches(record.line.as_bytes()),

@@ -1,9 +1,9 @@
-//! Proves of one line of a template which of its variables can matter to a `| json` stage and what comes behind it: every line of
-//! the template is then an object of the same shape, whatever varies in it, and what is asked for stands in a few places.
+//! Determines which variables of a line template can affect the labels that `| json` extracts. From one sample line, it proves that all
+//! lines of the template are JSON objects of the same shape.
 //!
-//! Within a string a variable changes nothing but its value where it needs no escape, or brings right ones. Outside of strings
-//! it must be a whole number, or the digits behind the point of one. A key that varies, or an escape that reaches into a variable, proves
-//! nothing.
+//! Inside a string, a variable affects only that string's value, provided that it needs no escaping or is correctly escaped. Outside
+//! strings, it must be an integer or the fractional digits of a number. The proof fails if a key contains a variable, or an escape sequence
+//! extends into one.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use super::Parser;
 use super::json::Json;
 use crate::block::{Kind, Varying};
 
-/// The variables that the labels which are `wanted` depend on; `None` where that cannot be proven.
+/// Returns the indexes of the variables that the `wanted` labels depend on, or `None` if that cannot be proven.
 pub(super) fn telling(
     json: &Json,
     line: &str,
@@ -32,7 +32,7 @@ pub(super) fn telling(
                         |variable: &Varying| variable.span.start < start + value.len() && variable.span.end > start;
                     telling.extend((0..varying.len()).filter(|at| holds(&varying[*at])));
                 }
-                // It was unescaped: where it stood is not known.
+                // The value was unescaped, so its position in the line is unknown.
                 Cow::Owned(_) => proven = false,
             }
         }
@@ -43,7 +43,7 @@ pub(super) fn telling(
     (parsed.is_ok() && proven).then_some(telling)
 }
 
-/// Whether every line of the template is JSON where this one is, with the same keys and nesting.
+/// Returns true if, given that this line is valid JSON, every line of the template is valid JSON with the same keys and nesting.
 fn has_one_shape(line: &[u8], varying: &[Varying]) -> bool {
     let (mut in_string, mut escaped, mut varies) = (false, false, false);
     let (mut at, mut next) = (0, varying.iter().enumerate().peekable());
@@ -55,7 +55,7 @@ fn has_one_shape(line: &[u8], varying: &[Varying]) -> bool {
                 return false;
             }
             varies = true;
-            // What is empty here may not be elsewhere.
+            // A variable that is empty in this line may be non-empty in others.
             if !variable.span.is_empty() {
                 at = variable.span.end;
             }
@@ -71,7 +71,7 @@ fn has_one_shape(line: &[u8], varying: &[Varying]) -> bool {
             }
             b'"' => (in_string, escaped, varies) = (true, false, false),
             b'\\' if matches!(line.get(at + 1), Some(b'"' | b'\\' | b'/')) => at += 1,
-            // The letter of an escape is part of a word, which may vary. To the end of its string nothing is proven.
+            // The escape's letter may be part of a variable, so reject any variable in the rest of this string.
             b'\\' => escaped = true,
             _ => {}
         }
@@ -80,7 +80,7 @@ fn has_one_shape(line: &[u8], varying: &[Varying]) -> bool {
     true
 }
 
-/// Whether a variable outside of strings is a number in every line, or the digits behind the point of one.
+/// Returns true if a variable outside strings is an integer, or the fractional digits of a number, in every line.
 fn is_number(line: &[u8], varying: &[Varying], number: usize) -> bool {
     let Varying { span, kind } = &varying[number];
     let (before, behind) = (line[..span.start].last(), line.get(span.end));
@@ -106,7 +106,7 @@ mod tests {
     use crate::query::ast::Stage;
     use crate::query::pipeline::Pipeline;
 
-    /// A line in which variables stand between `<` and `>`, with a letter that says what they are.
+    /// Returns the values of the relevant variables. In `marked`, a variable is written as `<`, a letter for its kind, its value and `>`.
     fn told(marked: &str, names: &[&str]) -> Option<Vec<String>> {
         let (mut line, mut varying) = (String::new(), Vec::new());
         let mut parts = marked.split('<');
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_that_a_label_depends_on_are_found() {
+    fn finds_the_variables_that_a_label_depends_on() {
         for (line, names, telling) in [
             (r#"{"status":<n200>,"took":<n7>}"#, vec!["status"], vec!["200"]),
             (r#"{"a":"<pGET /x>","took":<n1>.<d05>}"#, vec!["took"], vec!["1", "05"]),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_no_json_or_another_object_elsewhere_proves_nothing() {
+    fn the_proof_fails_if_a_variable_could_change_the_json_structure() {
         for line in [
             r#"{"status":<d200>}"#,
             r#"{"status":<w200>}"#,

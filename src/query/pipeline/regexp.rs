@@ -1,5 +1,5 @@
-//! `| regexp`: the named captures of the first match in a line as labels. A line without a match gives none, and neither
-//! does a capture that took no part in the match.
+//! The `| regexp` parser. Extracts the named captures of the first match as labels. Groups that did not participate in the match produce no
+//! label.
 
 use std::borrow::Cow;
 
@@ -14,12 +14,12 @@ use crate::query::pattern::{line_regex, refuse_text};
 
 pub(super) struct Regexp {
     regex: Regex,
-    /// Group and name.
+    /// Capture group indexes and their names.
     names: Vec<(usize, String)>,
 }
 
 impl Regexp {
-    /// A parse error where the expression is none, or no capture in it has a name.
+    /// Returns a parse error if the regex is invalid or has no named capture.
     pub(super) fn new(text: &str) -> Result<Self, QueryError> {
         let regex = line_regex(text)?;
         let groups = regex.group_info().pattern_names(PatternID::ZERO).enumerate();
@@ -28,7 +28,7 @@ impl Regexp {
             return Err(TextPosition { line: 1, column: 1 }.refuse(ParseCause::NoCapture));
         }
         if let Some((_, name)) = names.iter().find(|(_, name)| !is_label_name(name)) {
-            return Err(refuse_text("regexp", text, format_args!("no label has the name {name:?}")));
+            return Err(refuse_text("regexp", text, format_args!("{name:?} is not a valid label name")));
         }
         Ok(Self { regex, names })
     }

@@ -1,4 +1,4 @@
-//! What the stages make of records, by the examples of the documentation and by arbitrary lines.
+//! Tests the pipeline stages with examples from the Loki documentation and with random lines.
 
 use proptest::prelude::*;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use crate::query::ast::{
     Matcher, Needle, Unwrap,
 };
 
-/// What a record became: its line, and name and value of what is in its fields, marked where it is no stream's label.
+/// A processed record: its line and its labels. The names of stream and metadata labels have a suffix that gives their origin.
 type Seen = (String, Vec<(String, String)>);
 
 fn stream() -> Labels {
@@ -42,7 +42,7 @@ fn none() -> Labels {
     Labels::new::<&str, &str>([])
 }
 
-/// What stages set, of a record without labels that passes them.
+/// Runs the stages on a record without labels, which must pass, and returns the labels they set.
 fn found(stages: &[Stage], line: &str) -> Vec<(String, String)> {
     through(stages, &none(), &[], line).expect("the record passes").1
 }
@@ -101,7 +101,7 @@ const DOCUMENT: &str = r#"{
 }"#;
 
 #[test]
-fn json_makes_a_label_of_each_scalar_and_passes_over_arrays() {
+fn json_extracts_all_scalars_and_skips_arrays() {
     let expected = [
         ("protocol", "HTTP/2.0"),
         ("request_headers_Accept", "*/*"),
@@ -123,7 +123,7 @@ fn json_makes_a_label_of_each_scalar_and_passes_over_arrays() {
 }
 
 #[test]
-fn json_finds_what_lies_at_paths() {
+fn json_extracts_values_by_path() {
     let wanted = [
         ("first_server", "servers[0]"),
         ("ua", r#"request.headers["User-Agent"]"#),
@@ -151,7 +151,7 @@ fn json_finds_what_lies_at_paths() {
 }
 
 #[test]
-fn a_line_that_does_not_begin_with_a_whole_object_gives_no_label_and_an_error() {
+fn json_sets_an_error_if_the_line_does_not_start_with_a_complete_object() {
     for line in ["INFO GET /", "", "[1]", "3", r#"{"a":1"#, r#"{"a":1,}"#, "{\"a\":\"\t\"}", r#"{"a":01}"#] {
         let found = found(&[json()], line);
         assert_eq!(error_of(&found), Some("JSONParserErr"), "{line}");
@@ -163,13 +163,13 @@ fn a_line_that_does_not_begin_with_a_whole_object_gives_no_label_and_an_error() 
     for line in [r#"{"b":1"#, "3", "INFO"] {
         assert_eq!(error_of(&found(std::slice::from_ref(&paths), line)), Some("JSONParserErr"), "{line}");
     }
-    // What follows the object, or the value that a path leads to, is not read.
+    // Text after the object, or after the value that a path selects, is ignored.
     assert_eq!(found(&[json()], r#"{"a":1} x"#), pairs(&[("a", "1")]));
     assert_eq!(found(&[paths], r#"{"a":1,"b":"cu"#), pairs(&[("a", "1")]));
 }
 
 #[test]
-fn what_a_line_holds_is_bounded_and_the_error_names_the_bound() {
+fn parsers_enforce_per_record_limits_and_report_them() {
     let labels = none();
     let deep = |levels: usize| format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
     assert_eq!(error_of(&found(&[json()], &deep(JSON_DEPTH_MAX))), None);
@@ -196,7 +196,7 @@ fn what_a_line_holds_is_bounded_and_the_error_names_the_bound() {
 }
 
 #[test]
-fn logfmt_makes_a_label_of_each_pair() {
+fn logfmt_extracts_all_pairs() {
     let line = r#"at=info method=GET path=/ host=grafana.net fwd="124.133.124.161" service=8ms status=200"#;
     let expected = [
         ("at", "info"),
@@ -223,7 +223,7 @@ fn logfmt_makes_a_label_of_each_pair() {
 }
 
 #[test]
-fn logfmt_passes_over_what_is_no_pair_and_ends_there_when_it_is_strict() {
+fn logfmt_skips_malformed_pairs_unless_strict() {
     let broken = ["=value", "foo=bar=buzz", "fo\"o=bar", "foo=b\"ar", "foo=\"bar\"x", r#"foo="\q""#];
     for pair in broken {
         let line = format!("a=1 {pair} b=2");
@@ -239,7 +239,7 @@ fn logfmt_passes_over_what_is_no_pair_and_ends_there_when_it_is_strict() {
 }
 
 #[test]
-fn pattern_and_regexp_make_labels_of_their_captures() {
+fn pattern_and_regexp_extract_their_captures() {
     let line = "0.191.12.2 - - [10/Jun/2021:09:14:29 +0000] \"GET /api/plugins/versioncheck HTTP/1.1\" 200 2 \"-\" \
         \"Go-http-client/2.0\" \"13.76.247.102, 34.120.177.193\" \"TLSv1.2\" \"US\" \"\"";
     let pattern = Stage::Pattern("<ip> - - <_> \"<method> <uri> <_>\" <status> <size> <_> \"<agent>\" <_>".to_owned());
@@ -268,7 +268,7 @@ fn pattern_and_regexp_make_labels_of_their_captures() {
 }
 
 #[test]
-fn unpack_takes_the_line_and_the_labels_out_of_the_line() {
+fn unpack_restores_the_line_and_labels() {
     let line =
         r#"{"container": "myapp", "app": "other", "pod": "pod-3223f", "n": 3, "_entry": "original \"log\" message"}"#;
     let (entry, labels) = through(&[Stage::Unpack], &stream(), &[], line).unwrap();
@@ -290,7 +290,7 @@ fn unpack_takes_the_line_and_the_labels_out_of_the_line() {
 }
 
 #[test]
-fn a_name_that_the_record_has_stays_its_own() {
+fn extracted_labels_do_not_overwrite_stored_labels() {
     let metadata = [("trace", "t"), ("level", "debug")];
     let line = r#"{"app": "a", "trace": "x", "level": "high", "new": 1, "__error__": "e"}"#;
     let expected = [
@@ -318,7 +318,7 @@ fn a_name_that_the_record_has_stays_its_own() {
 }
 
 #[test]
-fn of_a_name_found_twice_the_first_value_stands() {
+fn the_first_value_of_a_duplicate_label_wins() {
     assert_eq!(found(&[json()], r#"{"a": 1, "a": 2, "b": {"c": 3}, "b_c": 4}"#), pairs(&[("a", "1"), ("b_c", "3")]));
     assert_eq!(found(&[Stage::Json(extractions(&[("x", "a")]))], r#"{"a": 1, "a": 2}"#), pairs(&[("x", "1")]));
     assert_eq!(found(&[logfmt(false, false, &[])], "a=1 a=2"), pairs(&[("a", "1")]));
@@ -334,7 +334,7 @@ fn of_a_name_found_twice_the_first_value_stands() {
 }
 
 #[test]
-fn labels_are_compared_as_what_they_are_compared_with() {
+fn label_filters_convert_values_to_the_type_of_the_operand() {
     let line = r#"{"n": "1e3", "d": "1.5s", "b": "20 KB", "ip": "10.1.2.3", "word": "abc", "empty": ""}"#;
     let passes = |filter: LabelFilter| {
         let seen = through(&[json(), Stage::Labels(filter)], &stream(), &[], line);
@@ -351,9 +351,9 @@ fn labels_are_compared_as_what_they_are_compared_with() {
     assert!(passes(ip(false)) && !passes(ip(true)));
     assert!(passes(text("word", MatchOp::Equal, "abc")) && !passes(text("word", MatchOp::Matches, "ab")));
     assert!(passes(text("absent", MatchOp::Equal, "")) && passes(text("app", MatchOp::NotMatches, "wet")));
-    assert!(!passes(above("absent", 0.0)), "a number that is absent is none");
+    assert!(!passes(above("absent", 0.0)), "a missing label fails a numeric filter");
     let absent = LabelFilter::Ip { name: "absent".to_owned(), negative: true, range: "::1".to_owned() };
-    assert!(!passes(absent), "an address that is absent is none");
+    assert!(!passes(absent), "a missing label fails an IP filter");
     let both = |left, right| LabelFilter::And(Box::new(left), Box::new(right));
     let either = |left, right| LabelFilter::Or(Box::new(left), Box::new(right));
     let (yes, no) = (|| above("n", 0.0), || above("n", 1e9));
@@ -364,25 +364,25 @@ fn labels_are_compared_as_what_they_are_compared_with() {
 }
 
 #[test]
-fn a_label_that_cannot_be_read_is_an_error_and_the_record_stays() {
+fn a_conversion_error_sets_the_error_label_and_keeps_the_record() {
     let filter = |filter| [json(), Stage::Labels(filter)];
     let line = r#"{"word": "abc", "empty": ""}"#;
     assert_eq!(error_of(&found(&filter(above("word", 0.0)), line)), Some("LabelFilterErr"));
     let passes = |stages: &[Stage], line| through(stages, &stream(), &[], line).is_some();
-    assert!(!passes(&filter(above("empty", 0.0)), line), "an empty label is an absent one");
+    assert!(!passes(&filter(above("empty", 0.0)), line), "an empty label counts as missing");
     let broken = through(&filter(above("app", 0.0)), &stream(), &[], "x").unwrap().1;
-    assert_eq!(error_of(&broken), Some("JSONParserErr"), "what went wrong first is kept");
-    assert!(!passes(&filter(above("absent", 0.0)), "x"), "an absent label is absent whatever went wrong");
-    assert!(!passes(&filter(above(ERROR, 0.0)), "x"), "an error is no number");
+    assert_eq!(error_of(&broken), Some("JSONParserErr"), "the first error is kept");
+    assert!(!passes(&filter(above("absent", 0.0)), "x"), "a missing label fails even if the record has an error");
+    assert!(!passes(&filter(above(ERROR, 0.0)), "x"), "the error label is not compared as a number");
     let ip = || LabelFilter::Ip { name: "absent".to_owned(), negative: false, range: "::1".to_owned() };
-    assert!(passes(&filter(ip()), "x") && !passes(&filter(ip()), "{}"), "an address lets errors pass");
+    assert!(passes(&filter(ip()), "x") && !passes(&filter(ip()), "{}"), "records with an error pass an IP filter");
     assert!(passes(&filter(text(ERROR, MatchOp::Equal, "JSONParserErr")), "x"));
     assert!(!passes(&filter(text(ERROR, MatchOp::Equal, "")), "x"));
     assert!(passes(&filter(text(ERROR, MatchOp::Equal, "")), "{}"));
 }
 
 #[test]
-fn numbers_are_read_as_go_reads_them() {
+fn numbers_parse_as_in_go() {
     for (text, number) in [("1", 1.0), ("-1.5e3", -1500.0), (".5", 0.5), ("5.", 5.0), ("+inf", f64::INFINITY)] {
         assert_eq!(labels::number(text), Some(number), "{text}");
     }
@@ -393,7 +393,7 @@ fn numbers_are_read_as_go_reads_them() {
 }
 
 #[test]
-fn drop_and_keep_choose_by_name_and_by_value() {
+fn drop_and_keep_select_labels_by_name_and_value() {
     let line = r#"{"level": "info", "method": "GET", "path": "/", "app": "some-api-service"}"#;
     let name = |name: &str| LabelChoice::Name(name.to_owned());
     let with = |name: &str, op, value: &str| LabelChoice::Where(matcher(name, op, value));
@@ -411,7 +411,7 @@ fn drop_and_keep_choose_by_name_and_by_value() {
 }
 
 #[test]
-fn a_renamed_label_is_of_the_query_and_an_absent_one_renames_nothing() {
+fn a_renamed_label_counts_as_parsed_and_renaming_a_missing_label_does_nothing() {
     let rename =
         |label: &str, from: &str| LabelFormat { label: label.to_owned(), source: LabelSource::Rename(from.to_owned()) };
     let stages = [Stage::LabelFormat(vec![rename("service", "app"), rename("trace", "k"), rename("level", "absent")])];
@@ -428,7 +428,7 @@ fn a_renamed_label_is_of_the_query_and_an_absent_one_renames_nothing() {
 }
 
 #[test]
-fn templates_write_line_and_labels_and_an_error_leaves_them_as_they_are() {
+fn templates_rewrite_the_line_and_labels_unless_they_fail() {
     let line_format = |text: &str| Stage::LineFormat(text.to_owned());
     let write = |label: &str, text: &str| LabelFormat {
         label: label.to_owned(),
@@ -456,7 +456,7 @@ fn templates_write_line_and_labels_and_an_error_leaves_them_as_they_are() {
 }
 
 #[test]
-fn what_templates_write_into_labels_is_bounded() {
+fn the_size_of_labels_set_by_templates_is_limited() {
     let long = "x".repeat(LINE_BYTES_MAX);
     let write = |label: usize| LabelFormat {
         label: format!("l{label}"),
@@ -468,7 +468,7 @@ fn what_templates_write_into_labels_is_bounded() {
 }
 
 #[test]
-fn decolorize_takes_control_sequences_out_of_the_line() {
+fn decolorize_removes_control_sequences() {
     let lines = [
         ("[2022-11-04 22:17:57.811] \x1b[0;32mhttp\x1b[0m: GET", "[2022-11-04 22:17:57.811] http: GET"),
         ("\x1b[38;5;196mred\x1b[K\x1b(B é", "red é"),
@@ -484,7 +484,7 @@ fn decolorize_takes_control_sequences_out_of_the_line() {
 }
 
 #[test]
-fn filters_before_the_line_can_change_run_first_and_the_others_in_their_place() {
+fn line_filters_run_first_unless_an_earlier_stage_rewrites_the_line() {
     let stages = |stages: &[Stage]| Pipeline::new(stages).unwrap();
     let early = stages(&[contains("a"), json(), contains("b")]);
     assert!(early.leading().matches(b"ab") && !early.leading().matches(b"a") && !early.is_plain());
@@ -503,7 +503,7 @@ fn unwrapped(unwrap: &Unwrap, line: &str) -> Option<(f64, Vec<(String, String)>)
 }
 
 #[test]
-fn unwrap_reads_a_number_and_takes_its_label_away() {
+fn unwrap_converts_the_label_and_removes_it() {
     let unwrap = |convert| Unwrap { label: "x".to_owned(), convert, filters: Vec::new() };
     let read = |convert, value: &str| {
         let (number, rest) = unwrapped(&unwrap(convert), &format!(r#"{{"x": "{value}", "y": 1}}"#)).unwrap();
@@ -544,7 +544,7 @@ fn document() -> impl Strategy<Value = Value> {
     prop::collection::btree_map("[a-c.1é\"]{0,3}", value, 0..5).prop_map(|map| map.into_iter().collect())
 }
 
-/// What a walk over a tree of values finds, in the order of keys.
+/// A reference implementation of flattening, in key order.
 fn walked(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
     let sanitised =
         |key: &str| -> String { key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect() };
@@ -570,9 +570,9 @@ fn walked(value: &Value, name: &str, found: &mut Vec<(String, String)>) {
 
 proptest! {
     #[test]
-    fn json_finds_what_a_walk_over_the_document_finds(document in document(), pretty in any::<bool>()) {
+    fn json_agrees_with_the_reference_flattening(document in document(), pretty in any::<bool>()) {
         let mut document = document;
-        // A nested object without a name of its own is named differently by a walk that knows no more than names.
+        // The reference implementation names the fields of an object with an empty key differently.
         document.as_object_mut().unwrap().remove("");
         let text = if pretty { serde_json::to_string_pretty(&document) } else { serde_json::to_string(&document) };
         let mut expected = Vec::new();
@@ -582,16 +582,16 @@ proptest! {
     }
 
     #[test]
-    fn what_is_json_is_agreed_with_another_parser(line in "[{}\\[\\]:,\"\\\\0-2.eE+\\-truefalsn ab]{0,12}|\\{\"a\":[ -~]{0,8}\\}") {
+    fn json_accepts_the_same_objects_as_serde_json(line in "[{}\\[\\]:,\"\\\\0-2.eE+\\-truefalsn ab]{0,12}|\\{\"a\":[ -~]{0,8}\\}") {
         let found = found(&[json()], &line);
         let theirs = serde_json::Deserializer::from_str(&line).into_iter::<Value>().next().unwrap_or(Ok(Value::Null));
-        // It refuses numbers that no double holds.
+        // serde_json rejects numbers that overflow an f64.
         prop_assume!(!theirs.as_ref().is_err_and(|error| error.to_string().contains("out of range")));
         prop_assert_eq!(error_of(&found).is_none(), theirs.is_ok_and(|value| value.is_object()), "{}", line);
     }
 
     #[test]
-    fn a_path_finds_what_lies_at_its_end(document in document(), turns in prop::collection::vec(0_usize..4, 1..5)) {
+    fn a_json_path_selects_the_expected_value(document in document(), turns in prop::collection::vec(0_usize..4, 1..5)) {
         let (mut expression, mut value) = (String::new(), &document);
         for turn in turns {
             let (part, next) = match value {
@@ -619,14 +619,14 @@ proptest! {
     }
 
     #[test]
-    fn logfmt_reads_back_what_was_written(written in prop::collection::btree_map("[a-z]{1,4}", "\\PC{1,6}|[\"\\\\\n =é]{1,4}", 0..5)) {
+    fn logfmt_round_trips(written in prop::collection::btree_map("[a-z]{1,4}", "\\PC{1,6}|[\"\\\\\n =é]{1,4}", 0..5)) {
         let pairs: Vec<String> = written.iter().map(|(key, value)| format!("{key}={}", Value::from(value.as_str()))).collect();
         let expected: Vec<(String, String)> = written.into_iter().collect();
         prop_assert_eq!(found(&[logfmt(true, false, &[])], &pairs.join(" ")), expected);
     }
 
     #[test]
-    fn no_line_stops_the_stages(line in "\\PC*|[{}\"=\\\\a\u{1b}\u{9b}\\[\\];m0 \u{7}é]{0,24}", expression in "\\PC{0,8}|[a.\\[\\]\"0]{0,8}") {
+    fn parsers_never_panic_or_drop_a_record(line in "\\PC*|[{}\"=\\\\a\u{1b}\u{9b}\\[\\];m0 \u{7}é]{0,24}", expression in "\\PC{0,8}|[a.\\[\\]\"0]{0,8}") {
         let path = Pipeline::new(&[Stage::Json(extractions(&[("x", &expression)]))]);
         let stages = [
             json(),
@@ -646,7 +646,7 @@ proptest! {
     }
 
     #[test]
-    fn a_line_is_decolorized_once_for_all(line in "[\u{1b}\u{9b}\\[\\]();0-9mKé \u{7}\\\\x]{0,24}") {
+    fn decolorize_never_lengthens_a_line_and_leaves_plain_text_unchanged(line in "[\u{1b}\u{9b}\\[\\]();0-9mKé \u{7}\\\\x]{0,24}") {
         let once = through(&[Stage::Decolorize], &none(), &[], &line).unwrap().0;
         prop_assert!(once.len() <= line.len());
         if !line.contains(['\u{1b}', '\u{9b}']) {

@@ -1,5 +1,5 @@
-//! `| unpack`: the line and the labels that Promtail's `pack` put into one JSON object. An object without `_entry` was
-//! not packed and stays as it is.
+//! The `| unpack` stage, which restores the line and labels that Promtail's `pack` stage wrote as one JSON object. An object without
+//! `_entry` is left unchanged.
 
 use std::borrow::Cow;
 
@@ -30,7 +30,7 @@ pub(super) fn unpack(record: &mut Processed<'_>) {
     record.line = entry;
 }
 
-/// `None` where nothing is packed. Values that are no strings are passed over.
+/// Returns `None` if the object has no `_entry`. Non-string values are skipped.
 fn read(line: &str) -> Result<Option<Packed<'_>>, Broken> {
     let mut entry = None;
     let mut labels = Vec::new();

@@ -1,4 +1,4 @@
-//! `| unwrap`: the number that a range aggregation takes of a record.
+//! The `| unwrap` clause, which takes a record's sample value from a label.
 
 use super::fields::{Failure, Fields};
 use super::labels::{LabelCondition, number};
@@ -6,7 +6,7 @@ use crate::query::ast::{Convert, Grouping, Unwrap};
 use crate::query::error::QueryError;
 use crate::query::quantity;
 
-/// An `unwrap`, ready to run.
+/// A compiled `unwrap` clause.
 pub struct Unwrapped {
     label: String,
     convert: Convert,
@@ -14,17 +14,14 @@ pub struct Unwrapped {
 }
 
 impl Unwrapped {
-    /// Compiles it.
-    ///
-    /// # Errors
-    /// `QueryError::Parse` where a condition after it is refused.
+    /// Returns `QueryError::Parse` if one of the clause's label filters is invalid.
     pub fn new(unwrap: &Unwrap) -> Result<Self, QueryError> {
         let filters = unwrap.filters.iter().map(LabelCondition::new).collect::<Result<_, _>>()?;
         Ok(Self { label: unwrap.label.clone(), convert: unwrap.convert, filters })
     }
 
-    /// The number of a record, whose label is then removed, unless it tells groups apart. One that cannot be read is zero and sets `__error__`. `None`
-    /// where the record has no such label or an empty one, or does not pass the conditions that follow.
+    /// Returns the record's sample value and removes its label, unless `grouping` groups by it. A value that cannot be converted is 0 and
+    /// sets `__error__`. Returns `None` if the label is missing or empty, or the record fails the clause's filters.
     pub fn read(&self, fields: &mut Fields<'_>, grouping: Option<&Grouping>) -> Option<f64> {
         let text = fields.get(&self.label).filter(|text| !text.is_empty())?;
         let (value, what) = match self.convert {
@@ -45,7 +42,7 @@ impl Unwrapped {
     }
 }
 
-/// Whole seconds and what is left are added, so that no long duration loses its nanoseconds on the way.
+/// Converts whole and fractional seconds separately, to preserve precision for long durations.
 fn seconds(nanoseconds: i64) -> f64 {
     const SECOND: i64 = 1_000_000_000;
     (nanoseconds / SECOND) as f64 + (nanoseconds % SECOND) as f64 / 1e9

@@ -1,12 +1,11 @@
-//! Quantiles of sliding windows: all numbers of a series are ranked once, and a tree of counts says which rank is the
-//! n-th in the window.
+//! Sliding-window quantiles. All values of a series are ranked once, and a Fenwick tree finds the n-th smallest in each window.
 
 use std::cmp::Ordering;
 
 use super::{Fold, Folds, Run};
 
-/// Which of a fixed number of ranks are present, as a Fenwick tree: node n counts those of the ranks below n whose
-/// number differs from it in its lowest bit alone.
+/// A Fenwick tree over the ranks that are in the window. Node n counts the present ranks below n, down to n with its lowest set bit
+/// cleared.
 struct Present {
     nodes: Vec<u32>,
 }
@@ -24,7 +23,7 @@ impl Present {
         }
     }
 
-    /// The rank that has `before` present ranks below it; more are present than that.
+    /// Returns the present rank that has `before` present ranks below it. More than `before` ranks must be present.
     fn nth(&self, mut before: u32) -> usize {
         let mut below = 0;
         let mut stride = self.nodes.len().next_power_of_two();
@@ -39,7 +38,7 @@ impl Present {
     }
 }
 
-/// As quantiles order numbers: NaN comes first.
+/// Orders values for quantiles, with NaN first.
 fn order(a: f64, b: f64) -> Ordering {
     match (a.is_nan(), b.is_nan()) {
         (true, true) => Ordering::Equal,
@@ -49,8 +48,8 @@ fn order(a: f64, b: f64) -> Ordering {
     }
 }
 
-/// The quantile `q` at each point that has a number: between the two nearest ranks in proportion. Below 0 it is -Inf,
-/// above 1 +Inf.
+/// Returns the quantile `q` at each point that has values, interpolating linearly between the two nearest ranks. The result is -Inf for `q`
+/// below 0 and +Inf above 1.
 pub(super) fn quantile(q: f64, folds: Folds, points: u32) -> Vec<(u32, f64)> {
     let mut runs: Vec<Run> = Vec::new();
     let mut values: Vec<f64> = Vec::new();
@@ -84,7 +83,7 @@ pub(super) fn quantile(q: f64, folds: Folds, points: u32) -> Vec<(u32, f64)> {
     found
 }
 
-/// The quantile of numbers of which `nth` gives the one with so many before it, up to `last`.
+/// Interpolates the quantile `q` of sorted values. `nth` returns the value at an index from 0 to `last`.
 fn between(q: f64, last: u32, nth: impl Fn(u32) -> f64) -> f64 {
     if q.is_nan() {
         return f64::NAN;
@@ -109,7 +108,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_quantile_is_that_of_the_sorted_window(
+        fn quantiles_agree_with_sorting_each_window(
             steps in prop::collection::vec((0_u32..3, 0_u32..3, prop::collection::vec(-9..9_i32, 1..4)), 0..20),
             q in -0.1..1.1_f64,
             points in 0_u32..20,
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantile_lies_between_ranks_and_outside_them_is_infinite() {
+    fn quantiles_interpolate_and_are_infinite_outside_zero_to_one() {
         let values = [f64::NAN, 1.0, 2.0, 4.0];
         let of = |q, from: usize| between(q, (values.len() - from) as u32 - 1, |at| values[at as usize + from]);
         assert_eq!((of(0.0, 1), of(0.5, 1), of(0.75, 1), of(1.0, 1)), (1.0, 2.0, 3.0, 4.0));

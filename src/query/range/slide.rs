@@ -1,12 +1,11 @@
-//! A window that slides over items in time order and joins what is in it, with few joins for each item however many
-//! windows overlap. This file does not know what the items are.
+//! Generic sliding-window aggregation. It takes a constant number of joins per item, however much the windows overlap.
 
 use super::Run;
 
-/// What is in the window, oldest first: the older half already joined from each item to the half's end, so that the
-/// oldest item can go without anything being joined anew.
+/// A two-stack queue of the items in the window. Each entry of `older` is already joined with all later entries of `older`, so the oldest
+/// item can be removed without recomputing.
 struct Window<T> {
-    /// The oldest last; with each item the end of its run.
+    /// Suffix aggregates with the oldest last, each with the end of its item's point range.
     older: Vec<(u32, T)>,
     newer: Vec<(u32, T)>,
     joined_newer: Option<T>,
@@ -21,7 +20,7 @@ impl<T: Clone> Window<T> {
         self.newer.push((past, item));
     }
 
-    /// Removes the items whose run has ended at `point`.
+    /// Removes the items whose point range ends at or before `point`.
     fn leave(&mut self, point: u32, join: impl Fn(&mut T, &T)) {
         loop {
             if self.older.is_empty() {
@@ -40,8 +39,8 @@ impl<T: Clone> Window<T> {
     }
 }
 
-/// At each point before `points` the join of all items whose run holds it, where there is one. Neither edge of the runs
-/// goes back from one item to the next; `join` adds a later item to an earlier one.
+/// For each point below `points` that has items, emits the join of all items whose range contains it. The starts and the ends of the ranges
+/// must both be non-decreasing. `join` adds a later item to an earlier one.
 pub(super) fn slide<T: Clone>(
     items: Vec<(Run, T)>,
     points: u32,
@@ -75,7 +74,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_point_has_the_items_whose_run_holds_it_in_their_order(
+        fn each_point_joins_its_items_in_order(
             steps in prop::collection::vec((0_u32..3, 0_u32..3), 0..30),
             points in 0_u32..20,
         ) {

@@ -1,4 +1,4 @@
-//! Folds against a plain walk over the same numbers.
+//! Tests range aggregations against a naive reference implementation.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,7 @@ fn fold_all(keep: Keep, points: Points, window: i64, samples: &[Sample]) -> Fold
     folds
 }
 
-/// What a window of samples is, in the order of their keys.
+/// Evaluates one window directly. The samples must be sorted by key.
 fn plain(op: RangeOp, q: f64, window: i64, at: i64, samples: &[Sample]) -> Option<f64> {
     let values: Vec<f64> = samples.iter().map(|sample| sample.value).collect();
     let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
@@ -60,7 +60,7 @@ fn sample() -> impl Strategy<Value = (i64, u32, f64)> {
 
 proptest! {
     #[test]
-    fn a_run_is_the_points_whose_window_holds_a_time(
+    fn a_point_range_has_exactly_the_windows_that_contain_the_timestamp(
         (start, step, count) in (-50..50_i64, 1..9_i64, 1_u32..12),
         window in 1..40_i64,
         after in 1..200_i64,
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn folds_are_the_same_in_whatever_order_and_split_and_those_of_a_plain_walk(
+    fn folds_match_the_reference_for_any_order_and_partitioning(
         numbers in prop::collection::vec(sample(), 0..40),
         order in Just((0..40_usize).collect::<Vec<_>>()).prop_shuffle(),
         parts in prop::collection::vec(0_usize..4, 40),
@@ -132,7 +132,7 @@ fn at_one_point(op: RangeOp, parameter: Option<f64>, numbers: &[(i64, f64)]) -> 
 }
 
 #[test]
-fn each_aggregation_is_what_its_name_says() {
+fn each_aggregation_returns_the_expected_value() {
     let numbers = [(10, 2.0), (20, 4.0), (30, 4.0), (35, 4.0), (40, 5.0), (45, 5.0), (50, 7.0), (55, 9.0)];
     for (op, parameter, expected) in [
         (RangeOp::SumOverTime, None, 40.0),
@@ -155,7 +155,7 @@ fn each_aggregation_is_what_its_name_says() {
 }
 
 #[test]
-fn what_is_no_finite_number_is_kept_as_such() {
+fn aggregations_handle_nan_and_infinity() {
     let nan = [(10, f64::NAN), (20, 1.0)];
     assert_eq!(at_one_point(RangeOp::MinOverTime, None, &nan), Some(1.0));
     assert_eq!(at_one_point(RangeOp::MaxOverTime, None, &nan), Some(1.0));
@@ -167,24 +167,24 @@ fn what_is_no_finite_number_is_kept_as_such() {
 }
 
 #[test]
-fn a_counter_begins_anew_and_is_extrapolated_to_the_edges_of_its_window() {
+fn rate_counter_handles_resets_and_extrapolates_to_the_window_edges() {
     let rate = |numbers: &[(i64, f64)]| at_one_point(RangeOp::RateCounter, None, numbers);
-    // Every ten seconds, up to ten seconds before both edges.
+    // Samples every ten seconds, ending ten seconds from each edge.
     assert_eq!(rate(&[(10, 10.0), (20, 20.0), (30, 30.0), (40, 40.0), (50, 50.0)]), Some(1.0));
-    // It falls to 5 after 30: the increase is 10 + 10 + 5 + 10 + 10.
+    // The counter resets after 30, so the increase is 10 + 10 + 5 + 10 + 10.
     let found = rate(&[(10, 10.0), (20, 20.0), (30, 30.0), (40, 5.0), (50, 15.0), (60, 25.0)]).unwrap();
     assert!((found - 45.0 * (50.0 + 10.0) / 50.0 / 60.0).abs() < 1e-12, "{found}");
-    // The edges are farther away than samples are apart: half that distance is added on each side.
+    // The edges are more than one sample interval away, so half an interval is added on each side.
     assert_eq!(rate(&[(28, 100.0), (32, 104.0)]), Some(8.0 / 60.0));
-    // A counter that began at zero was not below it earlier.
+    // A counter that starts at zero is not extrapolated backwards.
     assert_eq!(rate(&[(28, 0.0), (32, 4.0)]), Some(6.0 / 60.0));
-    // Samples of a single moment have not risen.
+    // Samples with a single timestamp have a rate of zero.
     assert_eq!(rate(&[(28, 1.0)]), Some(0.0));
     assert_eq!(rate(&[(28, 1.0), (28, 7.0)]), Some(0.0));
 }
 
 #[test]
-fn counts_become_rates_and_absence_is_the_rest_of_the_points() {
+fn counts_convert_to_rates_and_absent_fills_the_remaining_points() {
     let points = Points { start: 0, step: SECOND, count: 4 };
     let windows = |op| Windows { op, parameter: None, window: 5 * SECOND, points };
     assert_eq!(windows(RangeOp::CountOverTime).counted(vec![(0, 10), (2, 5)]), [(0, 10.0), (2, 5.0)]);

@@ -1,5 +1,5 @@
-//! One batch or block as a scan reads it: which of its records are asked for by stream and time, and which of those pass the
-//! stages that need no record whole. Errors say where it lies.
+//! An open batch or block. Selects rows by stream and time, and applies the filters that do not need fully decoded records. Errors include
+//! the chunk's location.
 
 use std::ops::RangeInclusive;
 
@@ -18,17 +18,17 @@ pub(super) struct Chunk<'a> {
     pub(super) source: &'a Source,
     pub(super) span: Summary,
     pub(super) records: Records,
-    /// Per stream from when on it is shown; `None`: it is not.
+    /// For each stream, the earliest visible timestamp, or `None` if the stream is excluded.
     pub(super) shown: Vec<Option<i64>>,
 }
 
 impl Chunk<'_> {
-    /// The outcome, with the place of the chunk in its error.
+    /// Adds the chunk's location to a block error.
     pub(super) fn read<T>(&self, outcome: Result<T, BlockError>) -> Result<T, QueryError> {
         outcome.map_err(|error| self.source.damaged(self.shard, &error))
     }
 
-    /// Rows whose stream is shown at their time, which lies in a range.
+    /// Selects the visible rows within a time range.
     pub(super) fn pick(&self, time: &RangeInclusive<i64>) -> Result<Picked, QueryError> {
         if let Some(picked) = self.pick_minutes(time)? {
             return Ok(picked);
@@ -56,7 +56,8 @@ impl Chunk<'_> {
         Ok(picked)
     }
 
-    /// The same where the range is one of whole minutes, by which rows are counted; `None`: it is not, or they are not.
+    /// Like `pick`, but uses the per-minute row counts instead of timestamps. Returns `None` if the range is not aligned to minutes or the
+    /// counts cannot be used.
     fn pick_minutes(&self, time: &RangeInclusive<i64>) -> Result<Option<Picked>, QueryError> {
         let (after, through) = (time.start().saturating_sub(1), *time.end());
         let is_whole = self.span.min_timestamp > after && self.span.max_timestamp <= through;
@@ -73,19 +74,19 @@ impl Chunk<'_> {
         Ok(self.read(self.records.minutes(&mut pick))?.then_some(picked))
     }
 
-    /// Whether every stream is shown from its first record here on, or not at all.
+    /// Returns true if every stream in the chunk is either fully visible or fully excluded.
     pub(super) fn is_shown(&self) -> bool {
         self.shown.iter().flatten().all(|from| *from <= self.span.min_timestamp)
     }
 
-    /// Keeps of the rows those that pass the line filters that a pipeline begins with.
+    /// Removes the rows that fail the pipeline's leading line filters.
     pub(super) fn narrow(&self, pipeline: &Pipeline, rows: &mut Picked) -> Result<(), QueryError> {
         let filters = pipeline.leading();
         if rows.is_empty() || filters.is_empty() { Ok(()) } else { self.read(filters.narrow(&self.records, rows)) }
     }
 
-    /// Keeps of the rows those that pass the conditions on stored labels that a pipeline begins with. Whether they need nothing
-    /// else of it: they passed all there is, and none with an error.
+    /// Removes the rows that fail the pipeline's filters on stored labels. Returns true if the remaining rows need no more processing:
+    /// there are no other stages, and no row has an error.
     pub(super) fn judge(&self, pipeline: &Pipeline, rows: &mut Picked) -> Result<bool, QueryError> {
         if rows.is_empty() || !pipeline.has_conditions() {
             return Ok(pipeline.is_plain());
@@ -101,16 +102,15 @@ impl Chunk<'_> {
         Ok(clean && pipeline.is_judged())
     }
 
-    /// Decodes rows.
     pub(super) fn rows(&self, rows: &Picked, projection: Projection) -> Result<Rows, QueryError> {
         self.read(self.records.read(rows, projection))
     }
 }
 
-/// The class of rows that passed with an error.
+/// The class of the rows that pass with an error.
 const WITH_ERROR: u32 = 1;
 
-/// Leaves out what fails the conditions on stored labels.
+/// Classifies rows by the pipeline's filters on stored labels.
 struct Conditions<'a> {
     pipeline: &'a Pipeline,
     streams: &'a [Stream],

@@ -1,4 +1,4 @@
-//! Counts records, or their bytes, in sliding windows per series.
+//! Counts records or line bytes per series in sliding windows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,18 +20,17 @@ use crate::query::pipeline::{Pipeline, Record, Verdict, is_among, shown_name};
 use crate::query::plan::{CountQuery, Points};
 use crate::query::range::{Run, run, stretch};
 
-/// What a series takes beside its labels and counts, generously.
+/// A conservative estimate of the memory used by a series, excluding its labels and counts.
 const SERIES_BYTES: usize = 256;
 
-/// The labels of a record as queries see them: its stream's and its metadata. A field with the name of a label goes by
-/// `name_extracted`.
+/// Merges a record's stream labels and metadata into one label set. A field that collides with a label gets the suffix `_extracted`.
 pub fn folded<'a>(labels: &'a Labels, metadata: impl Iterator<Item = (&'a str, &'a str)>) -> Labels {
     let fields = metadata.map(|(name, value)| (shown_name(labels, name).into(), Box::from(value)));
     let labels = labels.iter().map(|(name, value)| (Box::from(name), Box::from(value)));
     Labels::new::<Box<str>, Box<str>>(labels.chain(fields))
 }
 
-/// Whether a label tells groups apart.
+/// Returns true if the grouping keeps this label.
 pub(super) fn keeps(grouping: &Grouping, name: &str) -> bool {
     match grouping {
         Grouping::By(names) => names.iter().any(|wanted| wanted == name),
@@ -39,21 +38,21 @@ pub(super) fn keeps(grouping: &Grouping, name: &str) -> bool {
     }
 }
 
-/// The labels of a group, of a series in it.
+/// Returns the labels of the group that a series belongs to.
 pub fn grouped(grouping: &Grouping, labels: &Labels) -> Labels {
     Labels::new(labels.iter().filter(|(name, _)| keeps(grouping, name)))
 }
 
-/// Counts at points as differences to the point before: a record that is in the windows of many points costs two.
+/// Per-point counts stored as a difference array, so a record takes two updates however many windows contain it.
 enum Tally {
-    /// Point and difference, not sorted.
+    /// Unsorted (point, difference) pairs.
     Sparse(Vec<(u32, i64)>),
-    /// Per point.
+    /// One difference per point.
     Dense(Vec<i64>),
 }
 
 impl Tally {
-    /// Adds `amount` at the points from `first` before `past`.
+    /// Adds `amount` to the points in `first..past`.
     fn add(&mut self, points: u32, first: u32, past: u32, amount: i64) {
         if let Self::Sparse(differences) = self
             && differences.len() * 2 > points as usize
@@ -85,7 +84,7 @@ impl Tally {
         }
     }
 
-    /// The count at each point.
+    /// Returns the count at each point.
     fn counts(self, points: u32) -> impl Iterator<Item = u64> {
         let dense = match self {
             Self::Dense(dense) => dense,
@@ -97,7 +96,7 @@ impl Tally {
         };
         dense.into_iter().scan(0_i64, |sum, difference| {
             *sum += difference;
-            Some(u64::try_from(*sum).expect("what was added comes off once"))
+            Some(u64::try_from(*sum).expect("prefix sums are never negative"))
         })
     }
 }
@@ -106,16 +105,16 @@ impl Tally {
 struct Tallied {
     labels: Labels,
     records: Tally,
-    /// Bytes of their lines, where these are counted.
+    /// Line bytes, if requested.
     bytes: Option<Tally>,
 }
 
 impl Tallied {
-    /// Adds records with so many bytes of lines at the points of a run.
+    /// Adds a number of records and their line bytes to a range of points.
     fn add(&mut self, points: u32, (first, past): Run, records: usize, bytes: usize) {
-        self.records.add(points, first, past, i64::try_from(records).expect("a block's rows"));
+        self.records.add(points, first, past, i64::try_from(records).expect("a block's row count fits in an i64"));
         if let Some(tally) = &mut self.bytes {
-            tally.add(points, first, past, i64::try_from(bytes).expect("a line fits memory"));
+            tally.add(points, first, past, i64::try_from(bytes).expect("a size in memory fits in an i64"));
         }
     }
 
@@ -123,7 +122,7 @@ impl Tallied {
         labels_bytes(&self.labels) + self.records.bytes() + self.bytes.as_ref().map_or(0, Tally::bytes)
     }
 
-    /// Point and count, or bytes, where there is a record.
+    /// Returns the record or byte count at each point that has a record.
     fn points(self, points: u32) -> Vec<(u32, u64)> {
         let records = (0..points).zip(self.records.counts(points));
         match self.bytes {
@@ -138,7 +137,7 @@ impl Tallied {
 
 pub(super) struct Counter {
     pipeline: Pipeline,
-    /// Whether lines are needed.
+    /// Whether lines must be decoded.
     lines: bool,
     bytes_of_lines: bool,
     window: i64,
@@ -146,7 +145,7 @@ pub(super) struct Counter {
     grouping: Option<Grouping>,
     series: Vec<Tallied>,
     indexes: BTreeMap<Labels, u32>,
-    /// The series of records of which no field beside the line tells series apart.
+    /// Caches the series of each stream, for records whose metadata does not affect grouping.
     by_stream: Known<u32>,
 }
 
@@ -177,7 +176,7 @@ impl Counter {
         self.series.iter().map(Tallied::held_bytes).sum()
     }
 
-    /// Counts what it wants of a chunk.
+    /// Counts the matching records of a chunk.
     pub(super) fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
         let taken = match self.tally_minutes(chunk)? {
             Some(seen) => Taken { seen, left: Picked::default() },
@@ -200,14 +199,14 @@ impl Counter {
         Ok(Taken { seen, left: self.work(chunk, rows, pace)? })
     }
 
-    /// Counts rows that passed the leading stages; answers which are left.
+    /// Runs the pipeline on rows that passed the leading filters, and counts them. Returns the rows that are still unprocessed.
     pub(super) fn work(&mut self, chunk: &Chunk<'_>, rows: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
         let done = self.process(&chunk.rows(&rows, Projection { lines: self.lines, metadata: true })?, pace)?;
         Ok(behind(rows, done))
     }
 
-    /// Counts the records of a chunk by the minutes that they lie in, where every window holds whole minutes, and nothing else is
-    /// asked than their streams. Answers as [`Counter::read`] does; `None`: it was not done.
+    /// A fast path that uses the chunk's per-minute row counts. It applies if all windows are aligned to minutes and the query depends only
+    /// on stream labels. Returns the number of matching records, or `None` if it does not apply.
     fn tally_minutes(&mut self, chunk: &Chunk<'_>) -> Result<Option<u64>, QueryError> {
         let Points { start, step, count } = self.points;
         let are_minutes = [start, self.window, if count > 1 { step } else { 0 }].iter().all(|time| time % MINUTE == 0);
@@ -247,8 +246,8 @@ impl Counter {
         })
     }
 
-    /// Counts rows of which nothing is asked but when they were, and what is stored beside their lines. `false`: it was not done,
-    /// since a condition ends with an error.
+    /// A fast path for queries that need only timestamps, stream labels and metadata. Returns false without counting if a label filter
+    /// produced an error.
     fn tally(&mut self, chunk: &Chunk<'_>, rows: &Picked) -> Result<bool, QueryError> {
         let windows = self.windows_of(chunk);
         let Self { pipeline, grouping, series, indexes, by_stream, bytes_of_lines: bytes, points, .. } = self;
@@ -271,8 +270,8 @@ impl Counter {
         Ok(true)
     }
 
-    /// The same where a `| json` stage decides, of lines of which few variables tell what it makes of them. `false`: it was not
-    /// done, since others may have a say, or a line is an error.
+    /// A fast path for a `| json` stage whose relevant labels depend on only a few template variables. Returns false without counting if
+    /// that cannot be proven or a line produces an error.
     fn tally_by_variables(&mut self, chunk: &Chunk<'_>, rows: &Picked) -> Result<bool, QueryError> {
         let (Some(mut names), Some(Grouping::By(by)), false) =
             (self.pipeline.asks_json(), &self.grouping, self.bytes_of_lines)
@@ -303,15 +302,15 @@ impl Counter {
         Ok(true)
     }
 
-    /// The points whose windows hold the records of a chunk that lie in any, where these are the same for all, and nothing else of
-    /// them is counted.
+    /// Returns the point range shared by all of the chunk's records in the query range. Returns `None` if their ranges differ, or if bytes
+    /// are counted.
     fn windows_of(&self, chunk: &Chunk<'_>) -> Option<Option<Run>> {
         let reach = self.points.reach(self.window);
         let (run, within) = stretch(self.points, self.window, chunk.span.min_timestamp.max(*reach.start()));
         (!self.bytes_of_lines && within.contains(&chunk.span.max_timestamp.min(*reach.end()))).then_some(run)
     }
 
-    /// Adds rows to their series.
+    /// Adds ranges of rows to their series.
     fn add_classes(&mut self, chunk: &Chunk<'_>, classes: Vec<(Range<u32>, u32)>) -> Result<(), QueryError> {
         if let Some(windows) = self.windows_of(chunk) {
             if let Some(run) = windows {
@@ -339,8 +338,8 @@ impl Counter {
         Ok(())
     }
 
-    /// Adds records of one series to the points whose windows they are in, neighbours in the same windows together. `bytes`
-    /// are those of the lines from one of them before another.
+    /// Adds records to one series, batching consecutive records that have the same point range. `bytes(from, to)` returns the size of the
+    /// lines in `from..to`.
     fn add(&mut self, class: u32, times: &[i64], bytes: impl Fn(usize, usize) -> usize) {
         let mut from = 0;
         while let Some(time) = times.get(from) {
@@ -367,7 +366,7 @@ impl Counter {
     }
 }
 
-/// Finds the series of records by what is stored beside their lines, and leaves out those that fail a condition on it.
+/// Assigns records to series by their stream labels and metadata, dropping those that fail a filter on them.
 struct ByStored<'a> {
     pipeline: &'a Pipeline,
     grouping: Option<&'a Grouping>,
@@ -376,7 +375,7 @@ struct ByStored<'a> {
     indexes: &'a mut BTreeMap<Labels, u32>,
     by_stream: &'a mut Known<u32>,
     bytes: bool,
-    /// Whether a record passed with an error, which only the whole record can tell.
+    /// Set if a record passed with an error, which requires running the full pipeline.
     failed: bool,
 }
 
@@ -406,7 +405,7 @@ impl Sorter for ByStored<'_> {
     }
 }
 
-/// The labels of the series of records with these fields.
+/// Returns the series labels of a record with this stream and metadata.
 fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str)]) -> Labels {
     let whole = folded(&stream.labels, fields.iter().copied());
     match grouping {
@@ -415,7 +414,7 @@ fn labels_of(grouping: Option<&Grouping>, stream: &Stream, fields: &[(&str, &str
     }
 }
 
-/// What a `| json` stage and conditions make of lines, by the few variables that they look at.
+/// Assigns lines to series with a `| json` stage and label filters, based on the relevant template variables.
 struct ByVariables<'a> {
     pipeline: &'a Pipeline,
     names: &'a [String],
@@ -423,7 +422,7 @@ struct ByVariables<'a> {
     streams: &'a [Stream],
     series: &'a mut Vec<Tallied>,
     indexes: &'a mut BTreeMap<Labels, u32>,
-    /// Whether a line was an error, which only the whole record can tell.
+    /// Set if a line produced an error, which requires running the full pipeline.
     failed: bool,
 }
 
@@ -445,7 +444,7 @@ impl Classifier for ByVariables<'_> {
     }
 }
 
-/// Whether a metadata field of this name tells series apart.
+/// Returns true if a metadata field with this name affects grouping.
 fn tells_apart(grouping: Option<&Grouping>, name: &str) -> bool {
     match grouping {
         None | Some(Grouping::Without(_)) => true,
@@ -453,7 +452,7 @@ fn tells_apart(grouping: Option<&Grouping>, name: &str) -> bool {
     }
 }
 
-/// The position of a series, which is made where there is none.
+/// Returns the index of a series, creating the series if needed.
 fn index(series: &mut Vec<Tallied>, indexes: &mut BTreeMap<Labels, u32>, labels: Labels, bytes: bool) -> u32 {
     *indexes.entry(labels).or_insert_with_key(|labels| {
         let tally = || Tally::Sparse(Vec::new());

@@ -1,5 +1,5 @@
-//! Keeps the first records in an order that pass the stages of a query, out of chunks that come in any order: at most a
-//! number of them, at most as many as one message between nodes carries.
+//! Collects the first matching records in a given order, from chunks that may arrive in any order. The result is limited by record count
+//! and by the message size between nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::query::error::QueryError;
 use crate::query::partial::{FoundRecord, FoundRecords, FoundStream, Pairs, pairs};
 use crate::query::pipeline::{Origin, Pipeline, Processed, Record};
 
-/// What a record takes on the wire beside its texts, generously.
+/// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;
-/// What a text takes on the wire beside its bytes.
+/// The encoding overhead of one string.
 const TEXT_BYTES: usize = 5;
 
-/// Which records come first.
+/// The order in which records are returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Oldest,
@@ -26,20 +26,20 @@ pub(super) enum Order {
     Offset,
 }
 
-/// A position in an order: smaller comes first. Offsets make it unique within a shard.
+/// A sort key, where smaller comes first. The offset makes it unique within a shard.
 pub(super) type Key = (i64, u64);
 
 impl Order {
     pub(super) fn key(self, timestamp: i64, offset: u64) -> Key {
         match self {
             Self::Oldest => (timestamp, offset),
-            // Complement turns both orders around and cannot overflow.
+            // Bitwise complement reverses the order and cannot overflow.
             Self::Newest => (!timestamp, !offset),
             Self::Offset => (0, offset),
         }
     }
 
-    /// The first position that a record of a chunk can have.
+    /// Returns the smallest key that a record in the chunk can have.
     pub(super) fn first(self, chunk: &Summary) -> Key {
         match self {
             Self::Oldest | Self::Offset => self.key(chunk.min_timestamp, chunk.first_offset),
@@ -48,11 +48,11 @@ impl Order {
     }
 }
 
-/// Which records are wanted beside their streams and lines.
+/// The order, range and limit of the records to collect.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted {
     pub(super) order: Order,
-    /// Timestamps from the first, before the second; without one, up to the last there is.
+    /// An inclusive start and an optional exclusive end.
     pub(super) time: (i64, Option<i64>),
     pub(super) from: u64,
     pub(super) after: Option<Key>,
@@ -79,11 +79,11 @@ impl Kept {
 pub(super) struct Keeper {
     wanted: Wanted,
     pipeline: Arc<Pipeline>,
-    /// Sorted by key once some were left out.
+    /// Sorted by key only after truncation.
     kept: Vec<Kept>,
-    /// What they and all streams take on the wire.
+    /// The estimated encoded size of the records and all streams.
     bytes: usize,
-    /// Records from here on were left out: none of them is kept.
+    /// Records at or after this key are discarded.
     bound: Option<Key>,
     streams: Vec<Stream>,
     indexes: BTreeMap<Stream, u32>,
@@ -100,7 +100,7 @@ impl Keeper {
         self.wanted.order
     }
 
-    /// Whether no record of a chunk that starts at `first` can be kept.
+    /// Returns true if no record of a chunk that starts at `first` can be in the result.
     pub(super) fn is_beyond(&self, first: Key) -> bool {
         self.bound.is_some_and(|bound| first >= bound || mutant!(LateRecordsPassedOver))
     }
@@ -120,7 +120,7 @@ impl Keeper {
         self.bytes
     }
 
-    /// Keeps what it wants of a chunk.
+    /// Collects the matching records of a chunk.
     pub(super) fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
         let (start, end) = self.wanted.time;
         let mut rows = chunk.pick(&(start..=end.map_or(i64::MAX, |end| end - 1)))?;
@@ -133,7 +133,7 @@ impl Keeper {
         Ok(Taken { seen, left: self.work(chunk, rows, pace)? })
     }
 
-    /// Keeps rows that passed the leading stages; answers which are left.
+    /// Collects rows that passed the leading filters. Returns the rows that are still unprocessed.
     pub(super) fn work(
         &mut self,
         chunk: &Chunk<'_>,
@@ -154,7 +154,7 @@ impl Keeper {
         Ok(picked)
     }
 
-    /// Leaves out rows that were asked for before, lie below the first offset, or are past what was left out.
+    /// Removes rows that an earlier request returned, that are below the start offset, or that are at or after the cutoff.
     fn leave_known(&self, chunk: &Chunk<'_>, rows: &mut Picked) -> Result<(), QueryError> {
         let Wanted { order, from, after, .. } = self.wanted;
         let is_free = after.is_none() && self.bound.is_none() && from <= chunk.span.first_offset;
@@ -169,7 +169,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Leaves out what is past the limit before anything of it is read: every row passes all stages.
+    /// Removes the rows past the limit before decoding them. Valid only if every row passes the whole pipeline.
     fn first(&mut self, chunk: &Chunk<'_>, rows: &mut Picked) -> Result<(), QueryError> {
         let Wanted { order, limit, .. } = self.wanted;
         if rows.len() <= limit {
@@ -183,10 +183,10 @@ impl Keeper {
         Ok(())
     }
 
-    /// Keeps those of the rows, in this order, that pass the stages behind the line filters; answers how many it came to.
+    /// Runs the remaining stages on the rows in `order` and collects those that pass. Returns the number of rows handled.
     ///
     /// # Errors
-    /// `QueryError::Cancelled` where it was stopped; what was kept is then of no use.
+    /// `QueryError::Cancelled` if the scan was stopped. The collected records are then incomplete.
     fn keep(&mut self, rows: &Rows, order: &[usize], pace: Paced<'_>) -> Result<usize, QueryError> {
         let pipeline = Arc::clone(&self.pipeline);
         let mut indexes: Vec<Option<u32>> = vec![None; rows.streams().len()];
@@ -228,7 +228,7 @@ impl Keeper {
             self.kept.push(kept);
         }
         self.bytes += bytes;
-        // Not after every chunk: a head may have thousands, of one record each.
+        // Avoid sorting after every chunk, because a head may have thousands of single-record batches.
         if self.bound.is_some() || self.kept.len() > self.wanted.limit || self.bytes >= PARTIAL_BYTES {
             self.cut();
         }
@@ -239,7 +239,7 @@ impl Keeper {
         if let Some(index) = self.indexes.get(stream) {
             return *index;
         }
-        let index = u32::try_from(self.streams.len()).expect("streams of one shard");
+        let index = u32::try_from(self.streams.len()).expect("a shard's stream count fits in a u32");
         self.bytes += stream_bytes(stream);
         self.streams.push(stream.clone());
         self.indexes.insert(stream.clone(), index);
@@ -250,7 +250,7 @@ impl Keeper {
         self.bound = Some(self.bound.map_or(key, |bound| bound.min(key)));
     }
 
-    /// Leaves out what is past the limit, past one message, or past what was left out before.
+    /// Sorts the records and drops those past the limit, the message size or the existing cutoff.
     fn cut(&mut self) {
         self.kept.sort_by_key(|kept| kept.key);
         let mut bytes = 0;
@@ -270,7 +270,7 @@ impl Keeper {
         }
     }
 
-    /// What was kept. `end` is the first offset the shard had not given out.
+    /// Returns the collected records. `end` is the shard's end offset (exclusive).
     pub(super) fn finish(mut self, end: u64) -> FoundRecords {
         self.kept.sort_by_key(|kept| kept.key);
         let next = match self.bound {
@@ -283,7 +283,7 @@ impl Keeper {
             let stream = *indexes[kept.stream as usize].get_or_insert_with(|| {
                 let stream = &self.streams[kept.stream as usize];
                 found.streams.push(FoundStream { tenant: stream.tenant.to_string(), labels: pairs(&stream.labels) });
-                u32::try_from(found.streams.len() - 1).expect("no more streams than records")
+                u32::try_from(found.streams.len() - 1).expect("there are no more streams than records")
             });
             let Kept { offset, timestamp, line, metadata, parsed, .. } = kept;
             found.records.push(FoundRecord { stream, offset, timestamp, line, metadata, parsed });

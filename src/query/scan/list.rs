@@ -1,4 +1,4 @@
-//! Lists the labels of streams: names, values, or whole sets.
+//! Lists the label names, label values or label sets of streams.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) struct Lister {
     bytes: usize,
 }
 
-/// Labels with such names are Millpond's own and are not listed. The exception is the tenant label, if the scan has added it.
+/// Returns true for internal labels of the form `__name__`, which are not listed. The tenant label is listed if the scan added it.
 pub(in crate::query) fn is_hidden(name: &str, tenant_label: bool) -> bool {
     name.len() >= 4 && name.starts_with("__") && name.ends_with("__") && !(tenant_label && name == TENANT_LABEL)
 }
@@ -34,7 +34,7 @@ impl Lister {
         self.bytes
     }
 
-    /// Both ends count: a label that was seen at the end is seen.
+    /// The time range includes both ends.
     pub(super) fn may_hold(&self, span: &Summary) -> bool {
         span.meets(&(self.time.0..=self.time.1))
     }

@@ -1,10 +1,10 @@
-//! Runs a request over one shard as it was at one moment: the head and the sealed segments, in steps of one batch or
-//! block, so that the caller can stop between two steps. Within one it can stop before each record that stages work on, and go on
-//! there later.
+//! Executes a request against a snapshot of one shard: its head and its sealed segments.
 //!
-//! What time range, tenant, selector and retention rule out is never read; of the rest only the columns that the request needs.
-//! Records by time are visited in the order asked for, and the scan ends once no later block can hold a record that
-//! belongs into the answer. This file does not know what time it is, nor who else scans.
+//! A scan advances one chunk (a head batch or a sealed block) per step, so the caller can stop between steps. Within a step, it can pause
+//! before any record that runs through the pipeline, and resume there later.
+//!
+//! Chunks excluded by time range, tenant, selector or retention are never read. From the others, only the required columns are read. Log
+//! queries visit chunks in the requested order and end as soon as no remaining chunk can contribute to the result.
 
 mod chunk;
 mod count;
@@ -46,25 +46,24 @@ use source::{InSegment, Source};
 use survey::Surveyor;
 use wants::Wants;
 
-/// A shard as it was at one moment.
+/// A point-in-time snapshot of a shard.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The shard.
     pub shard: ShardId,
-    /// The first offset that retention has left: what lies below is not looked at.
+    /// The first retained offset. Earlier records are ignored.
     pub first: Offset,
-    /// The first offset that was not given out.
+    /// The end offset (exclusive).
     pub end: Offset,
-    /// What is applied and in no segment of this view.
+    /// The applied records that are not in any of `segments`.
     pub head: HeadView,
-    /// The segments, in the order of their offsets.
+    /// The segments in offset order.
     pub segments: Vec<Arc<Segment>>,
 }
 
-/// A batch or a block that may hold what is asked for.
+/// A batch or block that may contain matching records.
 struct Waiting {
     span: Summary,
-    /// Where its first record can stand in the order asked for.
+    /// The earliest position that any of its records can have in the requested order.
     first: Key,
     source: Source,
 }
@@ -75,26 +74,26 @@ enum Work {
     Fold(Sampler),
     List(Lister),
     Survey(Surveyor),
-    /// Records whose fields are looked for.
+    /// Collects sample records for field detection.
     Sample(Keeper, FieldSet),
 }
 
-/// One request on its way through one shard.
+/// The execution state of one request on one shard.
 pub struct Scan {
     shard: ShardId,
     end: Offset,
     wants: Wants,
     work: Work,
-    /// Those that a line must hold.
+    /// The ids that every matching line must contain.
     ids: Ids,
     chunks: VecDeque<Waiting>,
-    /// The chunk within which the scan paused, and the rows of it that stages have not worked on.
+    /// The chunk in which the scan paused, and its unprocessed rows.
     begun: Option<(Waiting, Picked)>,
     seen: Seen,
     weighed: Weighed,
 }
 
-/// Why a batch or a block is not read; the later, the nearer it came to being read.
+/// The reason for skipping a batch or block, in the order in which the checks run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Skip {
     Range,
@@ -114,34 +113,33 @@ impl Considered {
     }
 }
 
-/// What the caller says before each record that stages work on: one step may have many of them, and work long on each.
+/// The caller's decision before each record that runs through the pipeline. One step may process many slow records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// The next record.
+    /// Process the record.
     GoOn,
-    /// Others are waiting: the next step goes on with this record. What was read of its block is read again then, so it is said
-    /// after a while only.
+    /// End the step, and resume at this record in the next one. Resuming reads the block again, so avoid pausing too often.
     Pause,
-    /// Nobody waits for the answer any more.
+    /// Cancel the scan.
     Stop,
 }
 
-/// Where the scan asks for its pace.
+/// The callback that decides whether the scan continues.
 pub type Paced<'a> = &'a dyn Fn() -> Pace;
 
-/// Whether nobody waits for the answer any more.
+/// A callback that returns true if the scan was cancelled.
 type Stopped<'a> = &'a dyn Fn() -> bool;
 
-/// What a step made of a chunk.
+/// The result of one step on a chunk.
 struct Taken {
-    /// Records with fitting time and stream.
+    /// The number of records that matched the time range and stream selector.
     seen: u64,
-    /// Rows that stages have not worked on yet.
+    /// The rows that the pipeline has not processed yet.
     left: Picked,
 }
 
 impl Work {
-    /// Takes what it wants of a chunk.
+    /// Processes a chunk.
     fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
         let whole = |seen| Taken { seen, left: Picked::default() };
         match self {
@@ -153,7 +151,7 @@ impl Work {
         }
     }
 
-    /// Works on rows that were left of a chunk; answers which still are.
+    /// Resumes a paused chunk. Returns the rows that are still unprocessed.
     fn go_on(&mut self, chunk: &Chunk<'_>, left: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
         match self {
             Self::List(_) | Self::Survey(_) => Ok(Picked::default()),
@@ -163,7 +161,7 @@ impl Work {
         }
     }
 
-    /// What it holds, in bytes.
+    /// Returns the memory used, in bytes.
     fn bytes(&self) -> usize {
         match self {
             Self::List(lister) => lister.bytes(),
@@ -175,7 +173,7 @@ impl Work {
         }
     }
 
-    /// The ids that the line of every record must hold.
+    /// Returns the ids that every matching line must contain.
     fn ids(&self) -> Ids {
         match self {
             Self::Keep(keeper) | Self::Sample(keeper, _) => keeper.pipeline().leading().ids(),
@@ -229,8 +227,8 @@ fn keep_offsets(query: &OffsetQuery) -> Result<Keeper, QueryError> {
     Ok(Keeper::new(wanted, Pipeline::new(query.logs.as_ref().map_or(&[], |logs| &logs.stages))?))
 }
 
-/// What is done for an overview, and for which streams.
-fn survey(want: &OverviewWant, tenant_label: bool) -> Result<(Work, Vec<StreamPattern>), QueryError> {
+/// Returns the operator and stream selectors for an overview request.
+fn overview_operator(want: &OverviewWant, tenant_label: bool) -> Result<(Work, Vec<StreamPattern>), QueryError> {
     let (work, matchers) = match want {
         OverviewWant::Volume(query) => (Work::Survey(Surveyor::measure(query, tenant_label)), &query.matchers),
         OverviewWant::Patterns(query) => (Work::Survey(Surveyor::mine(query)), &query.matchers),
@@ -244,25 +242,25 @@ fn survey(want: &OverviewWant, tenant_label: bool) -> Result<(Work, Vec<StreamPa
     Ok((work, vec![StreamPattern::new(matchers)?]))
 }
 
-/// The fields of the records that were kept. Where a part was cut, those before are sample enough.
+/// Detects the fields of the collected records. A truncated set of records is still a sufficient sample.
 fn looked(keeper: Keeper, mut fields: FieldSet) -> Vec<FoundField> {
     let (found, parsers) = (keeper.finish(0), Parsers::new());
     let streams: Vec<Labels> = found.streams.into_iter().map(|stream| Labels::new(stream.labels)).collect();
     for record in &found.records {
         let metadata: Vec<_> = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         fields.read(&parsers, &streams[record.stream as usize], &metadata, &record.line);
-        // What the query's own stages found.
+        // Include the labels extracted by the query's own pipeline.
         fields.read_parsed(&record.parsed, &record.line);
     }
     fields.found()
 }
 
 impl Scan {
-    /// Finds what is to be read; reads nothing yet.
+    /// Selects the chunks to read, without reading them.
     ///
     /// # Errors
-    /// `QueryError::Parse` where a matcher or filter does not compile; `QueryError::Removed` where records are asked for
-    /// from an offset on that retention has removed.
+    /// `QueryError::Parse` if a matcher or filter does not compile. `QueryError::Removed` if retention has removed the requested start
+    /// offset.
     pub fn new(request: &ShardRequest, view: &View) -> Result<Self, QueryError> {
         if let Want::Offsets(OffsetQuery { from: Some(offset), .. }) = request.want
             && offset < view.first.0
@@ -275,7 +273,7 @@ impl Scan {
             Want::Counts(query) => (Work::Count(Counter::new(query)?), one(&query.logs)?),
             Want::Numbers(query) => (Work::Fold(Sampler::new(query, view.shard)?), one(&query.logs)?),
             Want::Offsets(query) => (Work::Keep(keep_offsets(query)?), query.logs.as_ref().map_or(Ok(vec![]), one)?),
-            Want::Overview(want) => survey(want, request.tenant_label)?,
+            Want::Overview(want) => overview_operator(want, request.tenant_label)?,
             Want::Streams(query) => {
                 let selectors = query.selectors.iter().map(|matchers| StreamPattern::new(matchers));
                 (Work::List(Lister::new(query, request.tenant_label)), selectors.collect::<Result<_, _>>()?)
@@ -305,7 +303,7 @@ impl Scan {
             }
             self.weighed.segments.count(nearest);
         }
-        // A batch leaves the head only after its segment came into the view.
+        // A batch leaves the head only after its segment is in the view, so skip batches that are in both.
         let unsealed = view.segments.last().map_or(0, |last| last.meta().to.0 + 1).max(view.first.0);
         for batch in view.head.iter().filter(|batch| batch.base().0 >= unsealed) {
             let source = Source::Head(batch.clone());
@@ -325,7 +323,8 @@ impl Scan {
         Waiting { first: self.work.first(&span), span, source }
     }
 
-    /// Why a batch or a block need not be read; `None` where it must. Which streams a lost one holds is lost as well.
+    /// Returns the reason to skip a chunk, or `None` if it must be read. A lost block cannot be skipped by stream, because its streams are
+    /// unknown.
     fn skip(&mut self, source: &Source) -> Option<Skip> {
         let span = source.span();
         if !self.work.may_hold(&span) {
@@ -344,24 +343,24 @@ impl Scan {
         Some(skip)
     }
 
-    /// Reads one batch or block; whether there is more to do.
+    /// Processes one chunk. Returns true if there is more to do.
     ///
     /// # Errors
-    /// `QueryError::Damaged` where stored bytes are not what was written, `QueryError::Storage` where they could not
-    /// be read, `QueryError::Memory` past the bound of one query. The scan is then of no further use.
+    /// `QueryError::Damaged` for corrupt data, `QueryError::Storage` for a failed read, and `QueryError::Memory` if the per-query memory
+    /// limit is exceeded. The scan must not be used after an error.
     pub fn step(&mut self) -> Result<bool, QueryError> {
         self.step_at(&|| Pace::GoOn)
     }
 
-    /// What the scan holds of what it found so far, in bytes.
+    /// Returns the memory used by the results so far, in bytes.
     pub fn bytes(&self) -> usize {
         self.work.bytes()
     }
 
-    /// The same, at the pace that the caller says.
+    /// Like [`Scan::step`], but lets `pace` pause or cancel the step.
     ///
     /// # Errors
-    /// As [`Scan::step`]; `QueryError::Cancelled` where it was stopped.
+    /// Same as [`Scan::step`], or `QueryError::Cancelled` if `pace` stops the scan.
     pub fn step_at(&mut self, pace: Paced<'_>) -> Result<bool, QueryError> {
         if let Some((chunk, left)) = self.begun.take() {
             let left = self.work.go_on(&Self::open(self.shard, &mut self.wants, &chunk)?, left, pace)?;
@@ -370,7 +369,7 @@ impl Scan {
         let Some(chunk) = self.chunks.pop_front() else { return Ok(false) };
         if let Work::List(lister) = &mut self.work {
             if chunk.source.is_lost() {
-                // Which streams it holds is lost as well.
+                // The streams of a lost block are unknown. Opening it reports the data loss.
                 chunk.source.open(self.shard)?;
             }
             for stream in chunk.source.streams() {
@@ -392,7 +391,7 @@ impl Scan {
         if let Work::Keep(keeper) | Work::Sample(keeper, _) = &self.work
             && keeper.is_beyond(chunk.first)
         {
-            // Chunks come in order, so none of the rest can hold a record that is kept.
+            // Chunks are sorted, so no remaining chunk can have a record within the limit.
             for beyond in std::iter::once(chunk).chain(self.chunks.drain(..)) {
                 match beyond.source {
                     Source::Head(_) => self.weighed.batches.beyond_limit += 1,
@@ -419,7 +418,7 @@ impl Scan {
         Ok(Chunk { shard, source, span: chunk.span, records: wants.records_as_queried(records), shown })
     }
 
-    /// Whether there is more to do: rows of this chunk, or others.
+    /// Saves the chunk's unprocessed rows, if any. Returns true if there is more to do.
     fn is_left(&mut self, chunk: Waiting, left: Picked) -> bool {
         self.begun = (!left.is_empty()).then_some((chunk, left));
         self.begun.is_some() || !self.chunks.is_empty()
@@ -434,7 +433,7 @@ impl Scan {
         self.seen.add(&Seen { records, bytes, chunks: 1, ..chunks });
     }
 
-    /// What was found by the steps so far; whole once [`Scan::step`] answered `false`.
+    /// Returns the results so far. They are complete once [`Scan::step`] has returned false.
     pub fn finish(self) -> Partial {
         let found = match self.work {
             Work::Keep(keeper) => Found::Records(keeper.finish(self.end.0)),

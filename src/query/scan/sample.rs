@@ -1,5 +1,4 @@
-//! Runs the pipeline of a metric query over records, and folds the numbers that are unwrapped from them per series and
-//! run of points.
+//! Runs the pipeline of a metric query, and aggregates unwrapped values per series and point range.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -19,7 +18,7 @@ use crate::query::pipeline::{Failure, Fields, Pipeline, Processed, Record, Unwra
 use crate::query::plan::{NumberQuery, Points};
 use crate::query::range::{Fold, Folds, Keep, Run, Sample, run};
 
-/// Whether any of the stages looks at the line.
+/// Returns true if any stage needs the line.
 pub(super) fn read_lines(stages: &[Stage]) -> bool {
     stages.iter().any(|stage| match stage {
         Stage::Filter(_)
@@ -34,9 +33,9 @@ pub(super) fn read_lines(stages: &[Stage]) -> bool {
     })
 }
 
-/// Runs a pipeline over rows that passed its leading filters, as far as they are in a window, and hands on those that
-/// pass the rest with the run they are in. All metadata is there; without lines every line is taken for empty. Answers how many
-/// rows it came to.
+/// Runs the pipeline on each row that is in a window, and calls `each` for those that pass. Returns the number of rows handled.
+///
+/// The rows must have passed the leading filters and include all metadata. If `lines` is false, every line is treated as empty.
 pub(super) fn process(
     pipeline: &Pipeline,
     rows: &Rows,
@@ -64,7 +63,7 @@ pub(super) fn process(
     Ok(rows.len())
 }
 
-/// The picked rows but for the first `done`.
+/// Removes the first `done` rows.
 pub(super) fn behind(mut rows: Picked, done: usize) -> Picked {
     let mut at = 0;
     rows.retain(|_| {
@@ -74,11 +73,11 @@ pub(super) fn behind(mut rows: Picked, done: usize) -> Picked {
     rows
 }
 
-/// The labels of the series that a record belongs to.
+/// Returns the labels of the series that a record belongs to.
 ///
 /// # Errors
-/// `QueryError::Pipeline` where a number could not be read, and where another stage could not do its work and a label is asked
-/// for that is not there: the stage might have found it.
+/// `QueryError::Pipeline` if the record has a pipeline error. It is tolerated only if it is not an unwrap error and all `by` labels are
+/// present, since a failed stage might have extracted a missing label.
 pub(super) fn series_of(fields: &Fields<'_>, grouping: Option<&Grouping>) -> Result<Labels, QueryError> {
     let has_all = |names: &[String]| names.iter().all(|name| fields.get(name).is_some());
     let is_told = matches!(grouping, Some(Grouping::By(names)) if has_all(names));
@@ -89,7 +88,7 @@ pub(super) fn series_of(fields: &Fields<'_>, grouping: Option<&Grouping>) -> Res
     Ok(Labels::new(kept.map(|(name, value, _)| (name, value))))
 }
 
-/// Folds unwrapped numbers.
+/// Aggregates unwrapped values.
 pub(super) struct Sampler {
     shard: ShardId,
     pipeline: Pipeline,
@@ -133,7 +132,7 @@ impl Sampler {
         self.bytes
     }
 
-    /// Folds what it wants of a chunk.
+    /// Aggregates the matching records of a chunk.
     pub(super) fn read(&mut self, chunk: &Chunk<'_>, pace: Paced<'_>) -> Result<Taken, QueryError> {
         let mut rows = chunk.pick(&self.points.reach(self.window))?;
         let seen = rows.len() as u64;
@@ -142,7 +141,7 @@ impl Sampler {
         Ok(Taken { seen, left: self.work(chunk, rows, pace)? })
     }
 
-    /// Folds rows that passed the leading stages; answers which are left.
+    /// Aggregates rows that passed the leading filters. Returns the rows that are still unprocessed.
     pub(super) fn work(&mut self, chunk: &Chunk<'_>, rows: Picked, pace: Paced<'_>) -> Result<Picked, QueryError> {
         if rows.is_empty() {
             return Ok(rows);
@@ -151,7 +150,7 @@ impl Sampler {
         Ok(behind(rows, done))
     }
 
-    /// Folds those of the rows that pass the stages behind the leading filters; answers how many it came to. All metadata is there.
+    /// Runs the remaining stages and aggregates the rows that pass. Returns the number of rows handled. `rows` must include all metadata.
     fn fold(&mut self, rows: &Rows, pace: Paced<'_>) -> Result<usize, QueryError> {
         let Self { pipeline, unwrapped, series, bytes, numbers, .. } = self;
         let run = |timestamp| run(self.points, self.window, timestamp);

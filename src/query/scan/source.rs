@@ -1,5 +1,4 @@
-//! Where the records of a scan lie: batches of the head, and blocks of segments, of which only the parts are read that are
-//! needed. It does not know what they are read for.
+//! The storage behind a chunk: a head batch or a segment block. Only the required parts of a block are read from disk.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ pub(super) enum Source {
     Sealed(InSegment),
 }
 
-/// A block of a segment.
+/// A block within a segment.
 #[derive(Clone, Debug)]
 pub(super) struct InSegment {
     pub(super) segment: Arc<Segment>,
@@ -26,7 +25,7 @@ pub(super) struct InSegment {
 }
 
 impl InSegment {
-    /// Its bytes on the disk.
+    /// Returns the block's size on disk.
     pub(super) fn len(&self) -> usize {
         self.segment.blocks()[self.block].bytes() as usize
     }
@@ -56,7 +55,7 @@ impl Source {
         }
     }
 
-    /// Its streams, without reading it.
+    /// Returns the chunk's streams without reading it.
     pub(super) fn streams(&self) -> Box<dyn Iterator<Item = &Stream> + '_> {
         match self {
             Self::Head(batch) => Box::new(batch.streams().iter()),
@@ -64,7 +63,7 @@ impl Source {
         }
     }
 
-    /// Whether its lines may hold these ids: `false` is certain. Where that cannot be read, what is read next says why.
+    /// Returns false if the lines definitely do not contain these ids. Returns true on a read error, which the next read then reports.
     pub(super) fn may_hold(&self, ids: &Ids) -> bool {
         let found = match self {
             Self::Head(batch) => batch.may_hold(ids),
@@ -73,18 +72,18 @@ impl Source {
         found.unwrap_or(true)
     }
 
-    /// Its records.
+    /// Opens the chunk's records.
     pub(super) fn open(&self, shard: ShardId) -> Result<Records, QueryError> {
         let records = match self {
             Self::Head(batch) => batch.records(),
             Self::Sealed(InSegment { segment, .. }) if segment.is_lost() => {
-                let error = segment.read(0).expect_err("a stand-in holds nothing");
+                let error = segment.read(0).expect_err("reading a lost segment always fails");
                 return Err(unreadable(shard, &error));
             }
             Self::Sealed(place) => {
                 let streams = place.segment.shared_streams_of(place.block);
                 L1::open_at(Arc::new(place.clone()), place.len(), streams).and_then(|block| {
-                    // One that was written for another place has the right checksums as well.
+                    // A misplaced block has valid checksums too, so compare its summary.
                     let is_itself = block.summary() == self.span();
                     if is_itself { block.records() } else { Err(BlockError::Malformed { part: "summary" }) }
                 })
@@ -93,7 +92,7 @@ impl Source {
         records.map_err(|error| self.damaged(shard, &error))
     }
 
-    /// What is said where a part of it cannot be read.
+    /// Converts a block error into a query error that includes the chunk's location.
     pub(super) fn damaged(&self, shard: ShardId, error: &BlockError) -> QueryError {
         if let BlockError::Storage { what } = error {
             return QueryError::Storage { shard, what: what.clone() };

@@ -1,4 +1,4 @@
-//! Measures what records take, and mines their patterns: what is asked about records without any of them being wanted.
+//! Scans for volume and pattern queries, which summarize records instead of returning them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use crate::query::overview::OverviewFound;
 use crate::query::overview::patterns::{Miner, PatternsQuery};
 use crate::query::overview::volume::{Amount, Volume, VolumeBy, VolumeQuery};
 
-/// The metadata field with the level of a record.
+/// The metadata field that holds a record's log level.
 const LEVEL: &str = "detected_level";
 
 pub(super) enum Surveyor {
@@ -34,7 +34,7 @@ impl Surveyor {
         Self::Mine(query.clone(), Box::new(Miner::new(query.buckets)))
     }
 
-    /// Timestamps from the first, before the second.
+    /// Returns the inclusive start and exclusive end of the time range.
     fn time(&self) -> (i64, i64) {
         match self {
             Self::Measure { query: VolumeQuery { start, end, .. }, .. }
@@ -47,8 +47,8 @@ impl Surveyor {
         span.max_timestamp >= start && span.min_timestamp < end
     }
 
-    /// Takes a chunk without reading it, where its summary says all that is asked: every record is wanted, and all count
-    /// for the same. `shown` is from when on each of its streams is shown. Whether it was taken.
+    /// Counts a chunk's volume from its summary without reading it, and returns true on success. This requires that all of its records
+    /// match and fall in the same bucket and series. `streams` gives each stream with its earliest visible timestamp.
     pub(super) fn take_unread<'a>(
         &mut self,
         span: &Summary,
@@ -82,7 +82,7 @@ impl Surveyor {
         true
     }
 
-    /// Takes the records that fit; answers how many they were.
+    /// Processes the matching records of a chunk and returns their number.
     pub(super) fn read(&mut self, chunk: &Chunk<'_>, stopped: Stopped<'_>) -> Result<u64, QueryError> {
         let (start, end) = self.time();
         let picked = chunk.pick(&(start..=end - 1))?;
@@ -92,7 +92,7 @@ impl Surveyor {
             }
             Self::Mine(_, miner) => {
                 let is_done = chunk.read(mined_alike(miner, &chunk.records, &picked, stopped))?;
-                // What was counted until then is of no use.
+                // After a cancellation the counts are incomplete.
                 if stopped() {
                     return Err(QueryError::Cancelled);
                 }
@@ -136,7 +136,7 @@ fn measured(query: &VolumeQuery, tenant_label: bool, volume: &mut Volume, rows: 
     rows.len() as u64
 }
 
-/// Counts lines one by one.
+/// Mines patterns line by line.
 fn mined(miner: &mut Miner, rows: &Rows, stopped: Stopped<'_>) -> Result<(), QueryError> {
     for row in 0..rows.len() {
         if stopped() {
@@ -148,7 +148,7 @@ fn mined(miner: &mut Miner, rows: &Rows, stopped: Stopped<'_>) -> Result<(), Que
     Ok(())
 }
 
-/// Counts lines that are alike together. `false`: it was not done, since those of a batch have no templates.
+/// Mines patterns per line template. Returns false without counting for a head batch, which has no templates.
 fn mined_alike(miner: &mut Miner, records: &Records, rows: &Picked, stopped: Stopped<'_>) -> Result<bool, BlockError> {
     if rows.is_empty() || !records.ascend() {
         return Ok(rows.is_empty());
@@ -161,7 +161,7 @@ fn mined_alike(miner: &mut Miner, records: &Records, rows: &Picked, stopped: Sto
     records.classify_lines(rows, &mut mining, &mut |_, _| {})
 }
 
-/// Tells records apart by their level alone.
+/// Classifies records by log level.
 struct Levels {
     names: Vec<String>,
 }
@@ -185,11 +185,11 @@ impl Sorter for Levels {
     }
 }
 
-/// Lines of a sealed block on their way to their patterns.
+/// Feeds the line templates of a sealed block to the pattern miner.
 struct Mining<'a> {
     miner: &'a mut Miner,
     levels: &'a [String],
-    /// Per row the number of its level.
+    /// The index into `levels` for each row.
     level_of: &'a [u32],
     times: &'a [i64],
     stopped: Stopped<'a>,
@@ -226,7 +226,7 @@ impl Gatherer for Mining<'_> {
 }
 
 impl Mining<'_> {
-    /// Counts those of the rows that have one level.
+    /// Counts rows that have the same level.
     fn count(&mut self, alike: &Alike<'_, '_>, level: u32, rows: &[u32]) -> Result<(), BlockError> {
         let mut samples: Vec<(u32, u64)> = Vec::new();
         for row in rows {
@@ -249,7 +249,7 @@ mod tests {
     use crate::block::l1;
     use crate::query::plan::Points;
 
-    /// Lines of few templates, some of which quote texts of few templates.
+    /// Generates lines from a few templates, some with quoted strings that have templates of their own.
     fn line() -> impl Strategy<Value = String> {
         let number = || prop::sample::select(vec!["1", "7", "7a", "12345678", "n1"]);
         let text =
@@ -265,7 +265,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lines_of_a_sealed_block_have_the_patterns_that_they_have_one_by_one(
+        fn mining_by_template_agrees_with_mining_line_by_line(
             mut records in prop::collection::vec((0_i64..40, line(), 0_usize..3), 1..120),
         ) {
             let (mut encoder, buckets) = (l1::Encoder::new(), Points { start: 0, step: 10, count: 4 });

@@ -1,4 +1,4 @@
-//! A scan of head and segments against a plain walk over the same records.
+//! Tests scans of heads and segments against a naive reference implementation.
 
 mod narrowed;
 mod plain;
@@ -28,7 +28,7 @@ use crate::shard::{Applied, Command, SealJob, Shard, ShardError, ShardOptions, S
 use crate::storage::lossy::LossyDisk;
 use crate::storage::segment::SegmentWriter;
 
-/// Those that were not read.
+/// Returns the number of skipped chunks.
 fn skipped(considered: Considered) -> u64 {
     let Considered { out_of_range, of_other_streams, hidden, beyond_limit, .. } = considered;
     out_of_range + of_other_streams + hidden + beyond_limit
@@ -38,7 +38,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn numbers_are_those_of_a_plain_walk(
+    fn unwrapped_aggregations_match_the_reference(
         worlds in worlds_of("n=[0-9]{1,2} x=[ab]|n=[0-9]|x=[ab]|n=z x=a"),
         selector in 0..SELECTORS.len(),
         (start, length, step) in (-5_i64..40, 0_i64..40, 1_i64..7),
@@ -98,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn counts_after_a_parser_are_those_of_a_plain_walk(
+    fn counts_after_a_parser_match_the_reference(
         worlds in worlds_of("n=[0-9] x=[ab]|n=[0-9]|x=[ab]"),
         selector in 0..SELECTORS.len(),
         (start, length, step) in (-5_i64..40, 0_i64..40, 1_i64..7),
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn records_by_time_are_those_of_a_plain_walk(
+    fn log_queries_match_the_reference(
         worlds in worlds(),
         selector in 0..SELECTORS.len(),
         filter in 0..FILTERS.len(),
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn records_are_what_the_stages_make_of_them(
+    fn log_queries_return_the_output_of_the_pipeline(
         worlds in worlds(),
         stages in 0..PIPELINES.len(),
         (start, length) in (0_i64..40, 0_i64..40),
@@ -169,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn records_by_offset_pass_the_stages_and_none_is_left_out(
+    fn reads_by_offset_apply_the_pipeline_and_miss_no_record(
         worlds in worlds(), stages in 0..PIPELINES.len(), limit in 1_u32..9,
     ) {
         let world = &worlds[0];
@@ -178,7 +178,7 @@ proptest! {
         let mut query = OffsetQuery { logs: Some(logs), from: Some(0), limit };
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
-            let Found::Records(part) = scanned(&offsets(query.clone()), &world.view).found else { panic!("records") };
+            let Found::Records(part) = scanned(&offsets(query.clone()), &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize && Some(part.next) > query.from);
             query.from = Some(part.next);
             found.extend(records(ShardId(0), part));
@@ -188,7 +188,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_considered_is_read_or_skipped_for_one_reason(
+    fn every_chunk_is_read_or_skipped_for_exactly_one_reason(
         worlds in worlds(),
         selector in 0..SELECTORS.len(),
         (start, length) in (0_i64..40, 0_i64..40),
@@ -196,7 +196,7 @@ proptest! {
         before in 0_i64..40,
     ) {
         let view = &worlds[0].view;
-        let Expr::Logs(logs) = crate::query::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("a log query") };
+        let Expr::Logs(logs) = crate::query::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
         let direction = Direction::Backward;
         let want = Want::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
         let hidden = Hidden { tenant: None, matchers: everything().matchers, before };
@@ -216,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_part_goes_on_where_it_ended(worlds in worlds(), limit in 1_u32..6, forward in any::<bool>()) {
+    fn a_truncated_result_continues_where_it_ended(worlds in worlds(), limit in 1_u32..6, forward in any::<bool>()) {
         let direction = if forward { Direction::Forward } else { Direction::Backward };
         let world = &worlds[0];
         let mut query = LogQuery { logs: everything(), start: 0, end: 100, limit, direction, after: None };
@@ -224,7 +224,7 @@ proptest! {
         loop {
             let want = Want::Records(query.clone());
             let request = ShardRequest { tenant: Some("t".into()), want, hidden: Vec::new(), tenant_label: false };
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("records") };
+            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
             let complete = part.complete;
             found.extend(records(ShardId(0), part));
             if complete {
@@ -241,13 +241,13 @@ proptest! {
     }
 
     #[test]
-    fn records_by_offset_are_contiguous(worlds in worlds(), from in 0_u64..30, limit in 1_u32..9) {
+    fn reads_by_offset_are_contiguous(worlds in worlds(), from in 0_u64..30, limit in 1_u32..9) {
         let world = &worlds[1];
         let mut query = OffsetQuery { logs: None, from: Some(from), limit };
         let mut found = Vec::new();
         while query.from < Some(world.view.end.0) {
             let request = offsets(query.clone());
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("records") };
+            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
             prop_assert!(part.records.len() <= limit as usize);
             query.from = Some(part.next);
             found.extend(records(ShardId(1), part));
@@ -257,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_hidden_is_as_if_it_were_not_there(
+    fn hidden_records_are_excluded_from_results(
         worlds in worlds(),
         rules in prop::collection::vec((0..SELECTORS.len(), 0_i64..40, prop::sample::select(vec![None, Some("t"), Some("u")])), 0..4),
         limit in 1_u64..9,
@@ -291,7 +291,7 @@ proptest! {
         prop_assert_eq!(sum, (at_start + at_end) as f64);
         for world in &worlds {
             let request = ShardRequest { hidden: hidden.clone(), ..offsets(OffsetQuery { logs: None, from: None, limit: 99 }) };
-            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("records") };
+            let Found::Records(part) = scanned(&request, &world.view).found else { panic!("expected records") };
             let found = records(world.view.shard, part);
             let kept: Vec<AnswerRecord> = world.all.iter().filter(|record| shown(record)).cloned().collect();
             prop_assert_eq!(found, kept);
@@ -299,7 +299,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_dropped_is_found_by_no_query_and_named_where_its_offset_is_asked_for(
+    fn records_removed_by_retention_are_not_returned_and_their_offsets_fail(
         worlds in worlds(), cut in 0_usize..6, registered in any::<bool>(),
     ) {
         let world = &worlds[0];
@@ -313,7 +313,7 @@ proptest! {
         let found = |from| {
             let mut scan = Scan::new(&offsets(OffsetQuery { logs: None, from, limit: 99 }), &view)?;
             while scan.step()? {}
-            let Found::Records(part) = scan.finish().found else { panic!("records") };
+            let Found::Records(part) = scan.finish().found else { panic!("expected records") };
             Ok(records(ShardId(0), part))
         };
         prop_assert_eq!(found(None), Ok(left.clone()));
@@ -322,12 +322,12 @@ proptest! {
         prop_assert_eq!(found(Some(last)), Err(removed));
         let parameters = RangeParameters { start: 0, end: 100, limit: Some(99), ..Default::default() };
         let request = Query::range("{app=~`.+`}", parameters).unwrap().requests("t").remove(0);
-        let Found::Records(part) = scanned(&request, &view).found else { panic!("records") };
+        let Found::Records(part) = scanned(&request, &view).found else { panic!("expected records") };
         prop_assert_eq!(part.records.len(), left.len());
     }
 
     #[test]
-    fn counts_are_those_of_a_plain_walk(
+    fn counts_match_the_reference(
         worlds in worlds(),
         selector in 0..SELECTORS.len(),
         filter in 0..FILTERS.len(),
@@ -372,7 +372,7 @@ proptest! {
     }
 
     #[test]
-    fn counts_by_whole_minutes_are_those_of_a_plain_walk(
+    fn minute_aligned_counts_match_the_reference(
         times in prop::collection::vec((0_usize..3, 0_i64..6, -1_i64..2), 1..300),
         (start, step, window) in (-2_i64..6, 1_i64..4, 1_i64..4),
         beside in 0_i64..2,
@@ -396,11 +396,11 @@ proptest! {
     }
 
     #[test]
-    fn lines_of_json_are_counted_as_if_each_was_read_whatever_else_is_in_them(
+    fn counting_json_by_template_agrees_with_parsing_each_line(
         drawn in prop::collection::vec((0_usize..3, 0_usize..20, 0_u8..7), 20..160),
         plain in 1_usize..4,
     ) {
-        // Most texts are plain; a batch is read line by line, and a sealed block by what tells its lines apart.
+        // Most values need no escaping. A head batch is parsed line by line, and a sealed block by template variables.
         let texts = ["a b", "c/d", "e f", r#"say \"no\" to"#, r"C:\\ x", "tab\t x", r"\u0041 b"];
         let sent = |seal: bool| -> Vec<Sent> {
             let line = |(stream, text, status): &(usize, usize, u8)| {
@@ -429,7 +429,7 @@ proptest! {
     }
 
     #[test]
-    fn a_tally_is_the_same_whatever_the_parts(worlds in worlds()) {
+    fn metric_results_do_not_depend_on_shard_order(worlds in worlds()) {
         let text = "avg by (app) (rate({app=~`.+`}[5ns])) * 2 + sum by (app) (rate({app=~`.+`} |= `a` [5ns]))";
         let query = || Query::range(text, RangeParameters { end: 40, step: Some(3), ..Default::default() }).unwrap();
         prop_assert_eq!(answered(query(), &worlds, &[0, 1]), answered(query(), &worlds, &[1, 0]));
@@ -452,12 +452,12 @@ proptest! {
         values.sort();
         values.dedup();
         prop_assert_eq!(ask(StreamsWant::Values("app".into()), &["{app!=`b`}"]), Outcome::Texts(values));
-        let Outcome::Series(series) = ask(StreamsWant::Series, &["{app=`a`}", "{app=`b`}"]) else { panic!("series") };
+        let Outcome::Series(series) = ask(StreamsWant::Series, &["{app=`a`}", "{app=`b`}"]) else { panic!("expected series") };
         prop_assert!(series.iter().all(|labels| labels.get("app") != Some("ab") && labels.get("__own__").is_none()));
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_request_and_no_partial(mut bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn decoding_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let _ = ShardRequest::decode(&bytes);
         let _ = Partial::decode(&bytes);
         if let Some(first) = bytes.first_mut() {
@@ -477,14 +477,14 @@ fn another_tenant_sees_nothing() {
     let found = |tenant| match scanned(&request(tenant), &world.view).found {
         Found::Records(found) => found.records.len(),
         Found::Counts(_) | Found::Folds(_) | Found::Texts(_) | Found::Series(_) | Found::Overview(_) => {
-            panic!("records")
+            panic!("expected records")
         }
     };
     assert_eq!((found("t"), found("other")), (2, 0));
 }
 
 #[test]
-fn long_lines_end_a_part_before_one_message_is_full() {
+fn long_lines_truncate_a_partial_result_below_the_message_limit() {
     let line = "x".repeat(crate::limits::LINE_BYTES_MAX);
     let sent = |timestamp| Sent { shard: 0, stream: 0, timestamp, line: line.clone(), level: None, seal: false };
     let world = world(0, &(0..40).map(|timestamp| vec![sent(timestamp)]).collect::<Vec<_>>());
@@ -492,12 +492,12 @@ fn long_lines_end_a_part_before_one_message_is_full() {
     let query = Query::range("{app=`a`}", parameters).unwrap();
     let part = scanned(&query.requests("t")[0], &world.view);
     assert!(matches!(part.found, Found::Records(found) if !found.complete && found.records.len() < 20));
-    let Outcome::Records(found) = answered(query, &[world], &[0]) else { panic!("records") };
+    let Outcome::Records(found) = answered(query, &[world], &[0]) else { panic!("expected records") };
     assert!(found.iter().map(|record| record.timestamp).eq((10..40).rev()));
 }
 
 #[test]
-fn a_damaged_block_is_never_served() {
+fn a_corrupt_block_fails_the_scan() {
     let sent = Sent { shard: 0, stream: 0, timestamp: 1, line: "x".into(), level: None, seal: true };
     let disk = LossyDisk::new(1);
     let World { view, .. } = world_on(&disk, 0, &[vec![sent]]);
@@ -512,7 +512,7 @@ fn a_damaged_block_is_never_served() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_opened_fails_what_needs_it_and_nothing_else() {
+fn a_lost_segment_fails_only_the_queries_that_need_it() {
     let sent = |timestamp, seal| Sent { shard: 0, stream: 0, timestamp, line: "x".into(), level: None, seal };
     let World { mut view, .. } = world(0, &[vec![sent(10, true)], vec![sent(20, false)]]);
     let segment = &view.segments[0];
@@ -535,7 +535,7 @@ fn a_segment_that_cannot_be_opened_fails_what_needs_it_and_nothing_else() {
 }
 
 #[test]
-fn a_scan_that_is_stopped_ends_at_the_next_record() {
+fn a_cancelled_scan_stops_at_the_next_record() {
     let sent =
         |timestamp| Sent { shard: 0, stream: 0, timestamp, line: "n=1".into(), level: None, seal: timestamp == 29 };
     let World { view, .. } = world(0, &[(0..30).map(sent).collect()]);
@@ -553,12 +553,12 @@ fn a_scan_that_is_stopped_ends_at_the_next_record() {
             if asked.get() > 3 { Pace::Stop } else { Pace::GoOn }
         };
         assert_eq!(scan.step_at(&pace), Err(QueryError::Cancelled), "{text}");
-        assert_eq!(asked.get(), 4, "{text}: three of thirty records were worked on");
+        assert_eq!(asked.get(), 4, "{text}: only three of thirty records are processed");
     }
 }
 
 #[test]
-fn a_record_that_its_pipeline_cannot_process_fails_a_metric_query() {
+fn a_pipeline_error_fails_a_metric_query() {
     let sent = Sent { shard: 0, stream: 0, timestamp: 1, line: "n=z".into(), level: None, seal: false };
     let World { view, .. } = world(0, &[vec![sent]]);
     let found = |text: &str| {
@@ -572,7 +572,7 @@ fn a_record_that_its_pipeline_cannot_process_fails_a_metric_query() {
     assert!(error.to_string().starts_with("pipeline error: 'SampleExtractionErr' for series: '{__error__=\"Sample"));
     let error: QueryError = found("count_over_time({app=`a`} | json [9ns])").unwrap_err();
     assert!(matches!(&error, QueryError::Pipeline { error, .. } if error == "JSONParserErr"), "{error}");
-    // Nothing is asked for that the line could have held.
+    // The grouping needs no label that the failed parser could have extracted.
     assert!(found("sum by (app) (count_over_time({app=`a`} | json [9ns]))").is_ok());
     let error: QueryError = found("sum by (n) (count_over_time({app=`a`} | json [9ns]))").unwrap_err();
     assert!(matches!(&error, QueryError::Pipeline { error, .. } if error == "JSONParserErr"), "{error}");
@@ -581,7 +581,7 @@ fn a_record_that_its_pipeline_cannot_process_fails_a_metric_query() {
 }
 
 #[test]
-fn a_query_of_constants_asks_no_shard() {
+fn a_constant_query_sends_no_shard_requests() {
     let query = Query::instant("vector(1)+vector(1)", 5).unwrap();
     assert!(query.requests("t").is_empty());
     assert!(matches!(query, Query::Metric(ref query) if matches!(query.expr, MetricExpr::Binary { .. })));
@@ -592,7 +592,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn volume_from_summaries_and_from_rows_is_that_of_a_plain_walk(
+    fn volume_from_summaries_and_rows_matches_the_reference(
         worlds in worlds(),
         selector in 0..SELECTORS.len(),
         (start, length) in (0_i64..40, 1_i64..40),
@@ -609,13 +609,13 @@ proptest! {
             record.line.len() + record.metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
         };
         let stats = answered(Query::stats(SELECTORS[selector].0, start, end).unwrap(), &worlds, &order);
-        let Outcome::Overview(Overviewed::Stats { streams, entries, bytes: sum, .. }) = stats else { panic!("stats") };
+        let Outcome::Overview(Overviewed::Stats { streams, entries, bytes: sum, .. }) = stats else { panic!("expected stats") };
         prop_assert_eq!(entries, expected.len() as u64);
         prop_assert_eq!(sum, expected.iter().map(bytes).sum::<usize>() as u64);
         let mut labels: Vec<Labels> = expected.iter().map(|record| record.labels.clone()).collect();
         labels.sort();
         labels.dedup();
-        // A block that is not read may hold several streams of which not all have a record in the range: it lies within.
+        // A block is counted from its summary only if it lies within the range, so the stream count is exact.
         prop_assert_eq!(streams, labels.len());
 
         let parameters = VolumeParameters { start, end, step: Some(step), ranged: true, target: Some("app"), ..Default::default() };
@@ -633,10 +633,10 @@ proptest! {
     }
 
     #[test]
-    fn every_record_is_counted_for_one_pattern_of_its_level(worlds in worlds(), (start, length) in (0_i64..40, 0_i64..40)) {
+    fn every_record_is_counted_under_one_pattern_of_its_level(worlds in worlds(), (start, length) in (0_i64..40, 0_i64..40)) {
         let end = start + length;
         let outcome = answered(Query::patterns("{app=~`.+`}", start, end, None).unwrap(), &worlds, &[0, 1]);
-        let Outcome::Overview(Overviewed::Patterns(_, patterns)) = outcome else { panic!("patterns") };
+        let Outcome::Overview(Overviewed::Patterns(_, patterns)) = outcome else { panic!("expected patterns") };
         let mut expected: std::collections::BTreeMap<String, u64> = Default::default();
         for record in all(&worlds) {
             let in_range = record.timestamp >= start && record.timestamp < end;
@@ -653,10 +653,10 @@ proptest! {
     }
 
     #[test]
-    fn fields_are_those_of_the_newest_records(worlds in worlds(), line_limit in 1_u64..9) {
+    fn detected_fields_come_from_the_newest_records(worlds in worlds(), line_limit in 1_u64..9) {
         let parameters = FieldParameters { start: 0, end: 100, line_limit: Some(line_limit), limit: None };
         let query = Query::detected_fields("{app=~`.+`}", None, parameters).unwrap();
-        let Outcome::Overview(Overviewed::Fields(fields, 1_000)) = answered(query, &worlds, &[1, 0]) else { panic!("fields") };
+        let Outcome::Overview(Overviewed::Fields(fields, 1_000)) = answered(query, &worlds, &[1, 0]) else { panic!("expected fields") };
         let mut expected: std::collections::BTreeMap<String, std::collections::BTreeSet<String>> = Default::default();
         for world in &worlds {
             let mut newest: Vec<&AnswerRecord> = world.all.iter().filter(|record| record.labels.get("app").is_some()).collect();

@@ -1,8 +1,7 @@
-//! Which streams a scan wants, and from when on each is shown.
+//! Decides which streams a scan reads, and the earliest visible timestamp of each.
 //!
-//! Thousands of blocks hold the same few streams, so what is found out of one is remembered for the next block. A shard holds the
-//! labels of a stream once, and they are known again by where they lie in memory, which decides nothing but how long a scan
-//! takes.
+//! Thousands of blocks share the same few streams, so the result is cached per stream. A shard interns stream labels, so the cache is keyed
+//! by their address. Addresses affect only the hit rate, never the result.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,7 +15,7 @@ use crate::query::plan::ShardRequest;
 use crate::query::tenant_label::with_tenant_label;
 use crate::retention::Hidden;
 
-/// What was found out of streams.
+/// A cache of one value per stream.
 #[derive(Debug)]
 pub(super) struct Known<T>(BTreeMap<(usize, usize), (Stream, T)>);
 
@@ -27,9 +26,9 @@ impl<T> Default for Known<T> {
 }
 
 impl<T: Clone> Known<T> {
-    /// What is known of a stream, or what `find` finds out.
+    /// Returns the cached value for a stream, computing it with `find` if needed.
     pub(super) fn of(&mut self, stream: &Stream, find: impl FnOnce() -> T) -> T {
-        // The stream is kept with it: nothing else comes to lie at its place.
+        // The entry keeps the stream alive, so its address cannot be reused.
         if let Some((_, known)) = self.0.get(&stream.place()) {
             return known.clone();
         }
@@ -42,7 +41,7 @@ impl<T: Clone> Known<T> {
     }
 }
 
-/// What is not shown, ready to be compared.
+/// A compiled rule for hiding records.
 #[derive(Debug)]
 struct HiddenPattern {
     tenant: Option<String>,
@@ -61,11 +60,11 @@ impl HiddenPattern {
     }
 }
 
-/// Which streams are wanted, and from when on.
+/// Filters streams by tenant, selectors and hiding rules.
 #[derive(Debug)]
 pub(super) struct Wants {
     tenant: Option<String>,
-    /// A stream is wanted if any of these matches; none: every stream.
+    /// A stream must match any of these. If empty, all streams match.
     selectors: Vec<StreamPattern>,
     hidden: Vec<HiddenPattern>,
     known: Known<Option<i64>>,
@@ -86,19 +85,18 @@ impl Labeler {
 }
 
 impl Wants {
-    /// What a request wants, whose selectors are these.
     pub(super) fn new(request: &ShardRequest, selectors: Vec<StreamPattern>) -> Result<Self, QueryError> {
         let hidden = request.hidden.iter().map(HiddenPattern::new).collect::<Result<_, _>>()?;
         let labeler = Labeler(request.tenant_label.then(Known::default));
         Ok(Self { tenant: request.tenant.clone(), selectors, hidden, known: Known::default(), labeler })
     }
 
-    /// A stored stream as the query sees it.
+    /// Returns a stored stream as the query sees it, with the tenant label if requested.
     pub(super) fn as_queried<'s>(&mut self, stream: &'s Stream) -> Cow<'s, Stream> {
         self.labeler.label(stream)
     }
 
-    /// Stored records with their streams as the query sees them.
+    /// Applies `as_queried` to the streams of `records`.
     pub(super) fn records_as_queried(&mut self, records: Records) -> Records {
         if self.labeler.0.is_none() {
             return records;
@@ -106,7 +104,7 @@ impl Wants {
         records.map_streams(|stream| self.as_queried(stream).into_owned())
     }
 
-    /// The first timestamp of the stored stream that is shown; `None` where the stream is not wanted.
+    /// Returns the earliest visible timestamp of a stored stream, or `None` if the stream is excluded.
     pub(super) fn shown_from(&mut self, stream: &Stream) -> Option<i64> {
         let Self { tenant, selectors, hidden, known, labeler } = self;
         known.of(stream, || {
@@ -114,14 +112,14 @@ impl Wants {
             let is_selected = |queried: &Stream| selectors.iter().any(|selector| selector.matches(&queried.labels));
             let wanted =
                 tenant.as_ref().is_none_or(is_of) && (selectors.is_empty() || is_selected(&labeler.label(stream)));
-            // Matched against the stored labels, so that a token sees the same streams however many tenants it searches.
+            // Match against the stored labels, so that a token sees the same streams however many tenants it queries.
             let hiding = || hidden.iter().filter(|hidden| hidden.matches(stream)).map(|hidden| hidden.before);
-            // What is hidden for good is as if it were not there, whatever its time.
+            // A stream that is hidden for all time is excluded entirely.
             wanted.then(|| hiding().max().unwrap_or(i64::MIN)).filter(|from| *from < i64::MAX)
         })
     }
 
-    /// Whether records of the stream that lie within a span may be shown.
+    /// Returns true if the stream may have visible records within `span`.
     pub(super) fn holds(&mut self, stream: &Stream, span: &Summary) -> bool {
         self.shown_from(stream).is_some_and(|from| span.max_timestamp >= from)
     }
@@ -133,7 +131,7 @@ mod tests {
     use crate::label::Labels;
 
     #[test]
-    fn what_is_known_of_a_stream_is_found_out_once_for_all_that_share_its_labels() {
+    fn the_cache_computes_each_shared_stream_once() {
         let stream = |value: &str| Stream { tenant: "t".into(), labels: Labels::new([("a", value)]) };
         let (one, other) = (stream("1"), stream("2"));
         let (mut known, mut asked) = (Known::default(), 0);
@@ -150,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_streams_are_known_than_the_limit_says() {
+    fn the_cache_size_is_limited() {
         let mut known = Known::default();
         for at in 0..SCAN_STREAMS_KNOWN + 5 {
             let stream = Stream { tenant: "t".into(), labels: Labels::new([("a", at.to_string())]) };

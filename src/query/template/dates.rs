@@ -1,5 +1,5 @@
-//! Times as Go's layouts write and read them: `2006-01-02T15:04:05.999Z07:00`. There is no database of time zones: a
-//! time is in UTC, or at the offset that was read with it.
+//! Formats and parses times with Go layouts such as `2006-01-02T15:04:05.999Z07:00`. There is no time zone database, so a time is in UTC or
+//! at the offset it was parsed with.
 
 use std::fmt;
 
@@ -22,20 +22,20 @@ const MONTHS: [&str; 12] = [
 ];
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
-/// A moment, and the zone that it is written in.
+/// A timestamp with a time zone.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Time {
     /// Seconds since the Unix epoch.
     pub(super) seconds: i64,
-    /// Nanoseconds after them, below a second.
+    /// Nanoseconds within the second.
     pub(super) nanos: u32,
     /// Seconds east of UTC.
     offset: i64,
-    /// `None`: only the offset is known.
+    /// The zone name, or `None` if only the offset is known.
     zone: Option<String>,
 }
 
-/// A time's parts in its own zone.
+/// The calendar fields of a time in its own zone.
 struct Civil {
     year: i64,
     month: i64,
@@ -45,14 +45,14 @@ struct Civil {
     day_of_year: i64,
 }
 
-/// What a layout asks for.
+/// An element of a layout.
 #[derive(Clone, Copy, PartialEq)]
 enum LayoutItem {
     Year,
     ShortYear,
     Month,
     ShortMonth,
-    /// Digits, and at least two of them where padded. Of days and hours alike.
+    /// The month as a number.
     MonthNumber(Pad),
     Weekday,
     ShortWeekday,
@@ -67,13 +67,13 @@ enum LayoutItem {
     },
     Zone,
     Offset {
-        /// UTC is `Z`.
+        /// Whether UTC is written as `Z`.
         z: bool,
         colons: bool,
         minutes: bool,
         seconds: bool,
     },
-    /// A point or comma and digits of a second; `trimmed`: without zeros at the end, and perhaps without any.
+    /// Fractional seconds after a point or comma. If `trimmed`, trailing zeros are omitted, and so is a zero fraction.
     Fraction {
         point: char,
         digits: usize,
@@ -88,7 +88,7 @@ enum Pad {
     Blank,
 }
 
-/// Longer ones before their own beginnings.
+/// Each element is listed before its prefixes, so that the longest match wins.
 const PARTS: [(&str, LayoutItem); 37] = [
     ("January", LayoutItem::Month),
     ("Jan", LayoutItem::ShortMonth),
@@ -137,9 +137,9 @@ const fn fraction(point: char, trimmed: bool) -> LayoutItem {
     LayoutItem::Fraction { point, digits: 1, trimmed }
 }
 
-/// The part that a layout begins with, and its length there.
+/// Returns the element at the start of `layout` and its length.
 fn part_at(layout: &str) -> Option<(LayoutItem, usize)> {
-    // An underscore before a year is itself.
+    // An underscore before `2006` is literal.
     let (name, part) = PARTS.iter().find(|(name, _)| layout.starts_with(name) && !layout.starts_with("_2006"))?;
     let after = &layout[name.len()..];
     let short = matches!(part, LayoutItem::ShortMonth | LayoutItem::ShortWeekday);
@@ -152,7 +152,7 @@ fn part_at(layout: &str) -> Option<(LayoutItem, usize)> {
     ends.then_some((LayoutItem::Fraction { point, digits, trimmed }, 1 + digits))
 }
 
-/// A layout's text before its first part, that part, and the layout after it.
+/// Splits a layout into its leading literal text, its first element and the remainder.
 fn next_part(layout: &str) -> (&str, Option<LayoutItem>, &str) {
     for (at, _) in layout.char_indices() {
         if let Some((part, length)) = part_at(&layout[at..]) {
@@ -163,23 +163,22 @@ fn next_part(layout: &str) -> (&str, Option<LayoutItem>, &str) {
 }
 
 impl Time {
-    /// In UTC.
     pub(super) fn utc(seconds: i64, nanos: u32) -> Self {
         Self { seconds, nanos, offset: 0, zone: Some("UTC".to_owned()) }
     }
 
-    /// Nanoseconds since the Unix epoch, in UTC.
+    /// Creates a UTC time from nanoseconds since the Unix epoch.
     pub(super) fn from_nanos(nanos: i64) -> Self {
         let second = 1_000_000_000;
         Self::utc(nanos.div_euclid(second), nanos.rem_euclid(second) as u32)
     }
 
-    /// What Go gives where a text is no time: the first second of the year 1.
+    /// Returns Go's zero time (the start of year 1), which is the result of a failed parse.
     pub(super) fn zero() -> Self {
         Self::utc(-62_135_596_800, 0)
     }
 
-    /// A count of so many to a second since the Unix epoch; past the range of integers it wraps, as in Go.
+    /// Returns the time since the Unix epoch in units of 1/`per_second` seconds. Wraps on overflow, as in Go.
     pub(super) fn count(&self, per_second: u32) -> i64 {
         let fraction = i64::from(self.nanos) / (1_000_000_000 / i64::from(per_second));
         self.seconds.wrapping_mul(i64::from(per_second)).wrapping_add(fraction)
@@ -199,7 +198,7 @@ impl Time {
         }
     }
 
-    /// As a layout says.
+    /// Formats the time with a Go layout.
     pub(super) fn format(&self, layout: &str) -> String {
         let civil = self.civil();
         let (mut out, mut rest) = (String::with_capacity(layout.len() + 16), layout);
@@ -266,7 +265,7 @@ impl Time {
         out.push_str(&text);
     }
 
-    /// Reads a text that a layout describes; where it says no zone, in UTC. `None` where the text does not follow it.
+    /// Parses `text` with a Go layout, in UTC unless it has a zone. Returns `None` if it does not match.
     pub(super) fn parse(layout: &str, text: &str) -> Option<Self> {
         let mut found = Found::default();
         let (mut layout, mut text) = (layout, text);
@@ -282,7 +281,7 @@ impl Time {
     }
 }
 
-/// As Go writes a time of itself: `2006-01-02 15:04:05.999999999 -0700 MST`.
+/// Go's default format: `2006-01-02 15:04:05.999999999 -0700 MST`.
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let zone = if self.zone.is_some() { "MST" } else { "-0700" };
@@ -298,7 +297,7 @@ fn padded(number: i64, pad: Pad, width: usize) -> String {
     }
 }
 
-/// What follows a layout's text in a time's; a blank stands for any number of them.
+/// Strips a layout's literal text from the start of `text`. A space matches a run of spaces.
 fn skip<'a>(layout: &str, text: &'a str) -> Option<&'a str> {
     let (mut layout, mut text) = (layout, text);
     while let Some(c) = layout.chars().next() {
@@ -314,7 +313,7 @@ fn skip<'a>(layout: &str, text: &'a str) -> Option<&'a str> {
     Some(text)
 }
 
-/// The parts of a time that were read.
+/// The fields parsed so far.
 #[derive(Default)]
 struct Found {
     year: i64,
@@ -325,13 +324,13 @@ struct Found {
     minute: i64,
     second: i64,
     nanos: u32,
-    /// After noon, where that was said.
+    /// True for PM and false for AM, if specified.
     after_noon: Option<bool>,
     offset: Option<i64>,
     zone: Option<String>,
 }
 
-/// A number of `least` to `most` digits within bounds, and what follows it.
+/// Parses a number of `least` to `most` digits within `bounds`, and returns it with the remainder.
 fn digits(text: &str, least: usize, most: usize, bounds: (i64, i64)) -> Option<(i64, &str)> {
     let length = text.bytes().take(most).take_while(u8::is_ascii_digit).count();
     let number = text[..length].parse().ok().filter(|number| (bounds.0..=bounds.1).contains(number))?;
@@ -346,7 +345,7 @@ fn number(text: &str, pad: Pad, width: usize, bounds: (i64, i64)) -> Option<(i64
     }
 }
 
-/// Which of the names a text begins with, in any case, and what follows it.
+/// Returns the index of the name at the start of `text`, ignoring case, and the remainder.
 fn named<'a>(names: &[&str], length: Option<usize>, text: &'a str) -> Option<(usize, &'a str)> {
     names.iter().enumerate().find_map(|(at, name)| {
         let name = &name[..length.unwrap_or(name.len())];
@@ -377,7 +376,7 @@ impl Found {
             LayoutItem::Minute(pad) => self.minute = take(number(text, pad, 2, (0, 59)))?,
             LayoutItem::Second(pad) => {
                 self.second = take(number(text, pad, 2, (0, 59)))?;
-                // A fraction may follow a second even where the layout has none.
+                // Fractional seconds are accepted even if the layout has none.
                 let fraction =
                     rest.strip_prefix(['.', ',']).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
                 return if fraction && !fraction_follows { self.fraction(rest, None) } else { Some(rest) };
@@ -409,7 +408,7 @@ impl Found {
         Some(rest)
     }
 
-    /// A point and digits: exactly so many, or as many as there are.
+    /// Parses fractional seconds with exactly the given number of digits, or with any number.
     fn fraction<'a>(&mut self, text: &'a str, exactly: Option<usize>) -> Option<&'a str> {
         let Some(after) = text.strip_prefix(['.', ',']) else { return exactly.is_none().then_some(text) };
         let length = after.bytes().take_while(u8::is_ascii_digit).count();
@@ -460,7 +459,7 @@ impl Found {
         };
         let offset = self.offset.unwrap_or(0);
         let seconds = days * DAY + hour * 3_600 + self.minute * 60 + self.second - offset;
-        // Without an offset a name is taken at its word, and the time as if in UTC.
+        // A zone name without an offset is kept, but the time is interpreted as UTC.
         let zone = match (self.zone, self.offset) {
             (Some(zone), _) => Some(zone),
             (None, Some(0) | None) => Some("UTC".to_owned()),

@@ -1,27 +1,24 @@
-//! What can be wrong with a template, and with what it is given.
+//! Errors from parsing and rendering templates.
 
-/// Where a template went wrong, and why.
+/// A template error with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("at byte {at} of the template: {cause}")]
 pub struct TemplateError {
-    /// Bytes of the template before it.
+    /// The byte offset in the template.
     pub at: usize,
-    /// Why.
     pub cause: Cause,
 }
 
-/// Why a template is none, or writes nothing.
+/// The reason why a template failed to parse or render.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
-    /// Something else should stand here.
+    /// An unexpected token.
     #[error("expected {expected}, found {found}")]
     Expected {
-        /// What would have been understood.
         expected: &'static str,
-        /// What stands there.
         found: String,
     },
-    /// A character that starts nothing.
+    /// A character that cannot start a token.
     #[error("unexpected character {0:?}")]
     Character(char),
     /// `{{` without `}}`.
@@ -30,115 +27,96 @@ pub enum Cause {
     /// `{{/*` without `*/}}`.
     #[error("the comment that starts here is not closed by */}}}}")]
     OpenComment,
-    /// A quote without its fellow.
+    /// A string without a closing quote.
     #[error("the string that starts here is not closed")]
     OpenString,
-    /// A backslash sequence that Go does not know, or that makes no UTF-8.
+    /// An invalid escape sequence, or one that produces invalid UTF-8.
     #[error("unknown escape in a string")]
     Escape,
-    /// `''` or `'ab'`.
-    #[error("a character in single quotes is one character")]
+    /// A character literal such as `''` or `'ab'`.
+    #[error("a character literal must contain exactly one character")]
     Rune,
-    /// A word that begins as a number.
+    /// A malformed number.
     #[error("{0:?} is not a number")]
     Number(String),
-    /// No such function.
+    /// An undefined function.
     #[error("function {0:?} not defined")]
     Function(String),
-    /// No such variable.
+    /// An undefined variable.
     #[error("undefined variable \"${0}\"")]
     Variable(String),
-    /// A part of Go's templates that is left out.
+    /// An unsupported feature of Go templates.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
     /// `break` or `continue` outside of a loop.
     #[error("{0} outside of a range")]
     Loop(&'static str),
-    /// Something that is no function has arguments, or stands after a `|`.
-    #[error("{0} takes no arguments: it is no function")]
+    /// A value that is not a function has arguments or follows a `|`.
+    #[error("{0} is not a function and takes no arguments")]
     NotFunction(String),
-    /// Too many or too few.
+    /// A function has the wrong number of arguments.
     #[error("{name} takes {wanted} arguments, not {found}")]
     Arguments {
-        /// The function.
         name: &'static str,
-        /// How many it takes.
         wanted: String,
-        /// How many it has.
         found: usize,
     },
-    /// A regular expression that the template does not hold itself.
-    #[error("the regular expression of {0} must be a string in the template: text of a record is never run")]
+    /// A regular expression that is not a string literal.
+    #[error("the regular expression of {0} must be a string literal in the template; it cannot come from a record")]
     RegexElsewhere(&'static str),
-    /// A regular expression that does not compile, or compiles to too much.
+    /// A regular expression that is invalid or exceeds the compiled size limit.
     #[error("error parsing regexp: {0}")]
     Regex(String),
-    /// More of something than a template may hold.
+    /// The template exceeds a limit on the number of some element.
     #[error("too many {what}: at most {max} in one template")]
     TooMany {
-        /// What there is too much of.
         what: &'static str,
-        /// The bound.
         max: usize,
     },
-    /// A value of another type.
+    /// An argument of the wrong type.
     #[error("{name}: expected {wanted}, found {found}")]
     Type {
-        /// The function.
         name: &'static str,
-        /// What it takes.
         wanted: &'static str,
-        /// What it has.
         found: &'static str,
     },
-    /// A value that means nothing to the function.
-    #[error("{name}: {text:?} is no {wanted}")]
+    /// An argument with an invalid value.
+    #[error("{name}: {text:?} is not a valid {wanted}")]
     Value {
-        /// The function.
         name: &'static str,
-        /// What it takes.
         wanted: &'static str,
-        /// The value, or its beginning.
+        /// The value, possibly truncated.
         text: String,
     },
-    /// Two values that nothing compares.
+    /// A comparison of incompatible types.
     #[error("{name}: incompatible types for comparison: {left} and {right}")]
     Incomparable {
-        /// The function.
         name: &'static str,
-        /// The type of one.
         left: &'static str,
-        /// The type of the other.
         right: &'static str,
     },
-    /// A part of something that has no parts.
-    #[error("there is no {name:?} in {found}")]
+    /// A field access on a value that has no fields.
+    #[error("cannot access field {name:?} of type {found}")]
     Field {
-        /// The part.
         name: String,
-        /// What it was asked of.
+        /// The type of the value.
         found: &'static str,
     },
-    /// A place outside of a list or text.
-    #[error("{name}: {index} is out of range, there are {length}")]
+    /// An index outside a list or string.
+    #[error("{name}: index {index} is out of range for length {length}")]
     Index {
-        /// The function.
         name: &'static str,
-        /// The place.
         index: i64,
-        /// How many there are.
         length: usize,
     },
-    /// A division by nothing.
     #[error("{0}: division by zero")]
     DivisionByZero(&'static str),
-    /// The text that comes out, or one on its way, is too long.
-    #[error("the template writes more than {max} bytes")]
+    /// The output or an intermediate string is too long.
+    #[error("the template produces more than {max} bytes")]
     TooLong {
-        /// The bound.
         max: usize,
     },
-    /// Loops or functions over long texts.
-    #[error("the template does more work on one record than it may")]
+    /// Loops or functions on long strings exceeded the work limit.
+    #[error("the template exceeds the work limit per record; use fewer loop iterations or shorter strings")]
     TooMuchWork,
 }

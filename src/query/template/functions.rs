@@ -1,5 +1,5 @@
-//! The functions of templates by their names: those that Loki documents and those of Go's templates. What needs the
-//! record, or a part of the template, is the parser's and not here.
+//! The table of template functions: those that Loki documents, and Go's builtins. Functions that need the record, lazy evaluation or a
+//! compiled regex are handled by the parser instead.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use super::value::{Output, Value, Work, from_json};
 use super::{number, printf, strings};
 use crate::query::quantity;
 
-/// One call: what is given to a function, and what it may still do.
+/// The arguments of a function call and the remaining work allowance.
 pub(super) struct Call<'c, 'r> {
     pub(super) name: &'static str,
     pub(super) args: &'c [Value<'r>],
@@ -21,12 +21,12 @@ impl<'c, 'r> Call<'c, 'r> {
         Cause::Type { name: self.name, wanted, found: self.args[at].kind() }
     }
 
-    /// The argument, a text.
+    /// Returns the argument at index `at` as a string.
     pub(super) fn text(&self, at: usize) -> Result<&'c str, Cause> {
         text(self.name, &self.args[at])
     }
 
-    /// The argument, a whole number.
+    /// Returns the argument at index `at` as an integer.
     pub(super) fn int(&self, at: usize) -> Result<i64, Cause> {
         if let Value::Int(number) = self.args[at] { Ok(number) } else { Err(self.mismatch(at, "int")) }
     }
@@ -36,7 +36,7 @@ impl<'c, 'r> Call<'c, 'r> {
         if let Value::Time(time) = &args[at] { Ok(time) } else { Err(self.mismatch(at, "time")) }
     }
 
-    /// The argument is none of what the function takes.
+    /// Returns an error for an invalid argument value.
     pub(super) fn refuse(&self, at: usize, wanted: &'static str) -> Cause {
         let mut text = Output::default();
         let written = self.args[at].write_inner(&mut text);
@@ -45,7 +45,7 @@ impl<'c, 'r> Call<'c, 'r> {
     }
 }
 
-/// The text that a function is given.
+/// Returns a function argument as a string.
 pub(super) fn text<'v>(name: &'static str, value: &'v Value<'_>) -> Result<&'v str, Cause> {
     if let Value::Text(text) = value {
         Ok(text)
@@ -54,19 +54,19 @@ pub(super) fn text<'v>(name: &'static str, value: &'v Value<'_>) -> Result<&'v s
     }
 }
 
-/// A function.
+/// A template function.
 #[derive(Debug)]
 pub(super) struct Function {
     pub(super) name: &'static str,
-    /// How many arguments it takes at least.
+    /// The minimum number of arguments.
     pub(super) least: usize,
-    /// And at most.
+    /// The maximum number of arguments.
     pub(super) most: usize,
     pub(super) run: for<'c, 'r> fn(&mut Call<'c, 'r>) -> Result<Value<'r>, Cause>,
 }
 
 impl Function {
-    /// How many arguments it takes, as errors say it.
+    /// Describes the number of arguments for an error message.
     pub(super) fn wanted(&self) -> String {
         match (self.least, self.most) {
             (least, usize::MAX) => format!("at least {least}"),
@@ -76,7 +76,7 @@ impl Function {
     }
 }
 
-/// The function of a name.
+/// Looks up a function by name.
 pub(super) fn named(name: &str) -> Option<&'static Function> {
     FUNCTIONS.iter().find(|function| function.name == name)
 }
@@ -85,14 +85,14 @@ const ANY: usize = usize::MAX;
 
 macro_rules! functions {
     ($($name:literal $least:literal $most:tt $run:path,)*) => {
-        /// All of them.
+        /// All template functions.
         pub(super) static FUNCTIONS: &[Function] =
             &[$(Function { name: $name, least: $least, most: $most, run: $run }),*];
     };
 }
 
 functions! {
-    // Of Go's templates.
+    // Go's builtins.
     "eq" 2 ANY eq,
     "ne" 2 2 ne,
     "lt" 2 2 lt,
@@ -109,7 +109,7 @@ functions! {
     "html" 1 1 strings::html,
     "js" 1 1 strings::js,
     "urlquery" 1 1 strings::urlencode,
-    // Texts.
+    // Strings.
     "alignLeft" 2 2 strings::align_left,
     "alignRight" 2 2 strings::align_right,
     "b64dec" 1 1 strings::b64dec,
@@ -135,7 +135,7 @@ functions! {
     "upper" 1 1 strings::upper,
     "urldecode" 1 1 strings::urldecode,
     "urlencode" 1 1 strings::urlencode,
-    // The same by their older names, with the text first.
+    // Older names for string functions, which take the string as their first argument.
     "Replace" 4 4 strings::replace_some,
     "ToLower" 1 1 strings::lower,
     "ToUpper" 1 1 strings::upper,
@@ -176,7 +176,7 @@ functions! {
     "unixToTime" 1 1 unix_to_time,
 }
 
-/// Whether two values are the same; `None`: nothing compares them.
+/// Tests two values for equality. Returns `None` if their types are not comparable.
 fn same(left: &Value<'_>, right: &Value<'_>) -> Option<bool> {
     match (left, right) {
         (Value::Bool(left), Value::Bool(right)) => Some(left == right),
@@ -208,7 +208,7 @@ fn compared<'r>(
     compare(left, right).ok_or(Cause::Incomparable { name: call.name, left: left.kind(), right: right.kind() })
 }
 
-/// Whether the first is one of the others.
+/// Returns true if the first argument equals any of the others.
 fn eq<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     for at in 1..call.args.len() {
         if compared(call, same, (0, at))? {
@@ -242,7 +242,7 @@ fn not<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::Bool(!call.args[0].is_true()))
 }
 
-/// Bytes of a text, parts of a list or object.
+/// Returns the number of bytes in a string, or of elements in a list or map.
 fn len<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let length = match &call.args[0] {
         Value::Text(text) => text.len(),
@@ -255,7 +255,7 @@ fn len<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::Int(length as i64))
 }
 
-/// A place of a list, text or object, and of what stands there in turn.
+/// Indexes a list, string or map with each remaining argument in order.
 fn index<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let mut found = call.args[0].clone();
     for at in 1..call.args.len() {
@@ -276,7 +276,7 @@ fn index<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(found)
 }
 
-/// A part of a text or list from one place to before another.
+/// Returns a half-open range of a string or list.
 fn slice<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let length = match &call.args[0] {
         Value::Text(text) => text.len(),
@@ -305,11 +305,11 @@ fn slice<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
         call.work.spend((to - from).saturating_mul(Work::STEP))?;
         return Ok(Value::List(list[from..to].to_vec().into()));
     }
-    // Where a character is cut in two, its halves are replaced.
+    // The bytes of a split character become U+FFFD.
     Ok(Value::text(String::from_utf8_lossy(&call.text(0)?.as_bytes()[from..to]).into_owned()))
 }
 
-/// Another value where the last is empty.
+/// Returns the second argument, or the first if the second is empty or missing.
 fn default<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let given = call.args.last().filter(|given| call.args.len() > 1 && given.is_true());
     Ok(given.unwrap_or(&call.args[0]).clone())
@@ -322,7 +322,7 @@ fn parse_json<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
 }
 
 fn bytes<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let found = quantity::bytes(call.text(0)?).ok_or_else(|| call.refuse(0, "quantity of bytes"))?;
+    let found = quantity::bytes(call.text(0)?).ok_or_else(|| call.refuse(0, "byte size"))?;
     Ok(Value::Float(found as f64))
 }
 
@@ -331,7 +331,7 @@ fn duration<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::Float(found as f64 / 1e9))
 }
 
-/// A time as a layout says; a whole number is seconds since the Unix epoch.
+/// Formats a time with a layout. An integer is treated as seconds since the Unix epoch.
 fn date<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let layout = call.text(0)?;
     call.work.spend(layout.len() * 64)?;
@@ -357,7 +357,7 @@ fn to_date<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
 
 fn to_date_in_zone<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     if !matches!(call.text(1)?, "" | "UTC" | "Local") {
-        return Err(call.refuse(1, "time zone that is known here: UTC or Local, which is UTC"));
+        return Err(call.refuse(1, "time zone; use UTC or Local (same as UTC)"));
     }
     read_date(call, 2)
 }
@@ -374,7 +374,7 @@ fn unix_epoch_nanos<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(call.time(0)?.count(1_000_000_000).to_string()))
 }
 
-/// The number of digits tells days, seconds, milliseconds, microseconds and nanoseconds apart.
+/// Infers the unit from the number of digits: days, seconds, milliseconds, microseconds or nanoseconds.
 fn unix_to_time<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let text = call.text(0)?;
     let number = text.parse::<i64>().ok();
@@ -386,5 +386,5 @@ fn unix_to_time<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
         19 => Some(Time::from_nanos(number)),
         _ => None,
     });
-    time.map(Value::Time).ok_or_else(|| call.refuse(0, "time since the Unix epoch of 5, 10, 13, 16 or 19 digits"))
+    time.map(Value::Time).ok_or_else(|| call.refuse(0, "Unix timestamp of 5, 10, 13, 16 or 19 digits"))
 }

@@ -1,30 +1,28 @@
-//! The text of a template to pieces: text as it stands, and the words between `{{` and `}}`. What the words mean
-//! together is the parser's.
+//! The template lexer, which splits a template into literal text and the tokens between `{{` and `}}`.
 
 use super::error::{Cause, TemplateError};
 
-/// What a word is.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
-    /// Text outside of every action, blanks already trimmed as its neighbours ask.
+    /// Literal text outside actions, already trimmed by adjacent `{{-` and `-}}`.
     Text(String),
     /// `{{`
     Open,
     /// `}}`
     Close,
-    /// Blanks: they part the words of a command.
+    /// Whitespace, which separates the arguments of a command.
     Blank,
     /// A function or keyword.
     Name(String),
-    /// `.name`; after an operand without a blank it is a part of it.
+    /// `.name`. Directly after an operand, it is a field of that operand.
     Field(String),
     /// `$` or `$name`, without the `$`.
     Variable(String),
-    /// A string, quotes and escapes resolved.
+    /// A string literal, unquoted and unescaped.
     Quoted(String),
-    /// A whole number, or a character.
+    /// An integer or character literal.
     Int(i64),
-    /// Another number.
+    /// A floating-point literal.
     Float(f64),
     /// `.`
     Dot,
@@ -35,13 +33,13 @@ pub(super) enum Token {
 }
 
 impl Token {
-    /// As an error names it.
+    /// Describes the token for an error message.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Text(_) => "text".to_owned(),
             Self::Open => "\"{{\"".to_owned(),
             Self::Close => "\"}}\"".to_owned(),
-            Self::Blank => "a blank".to_owned(),
+            Self::Blank => "whitespace".to_owned(),
             Self::Name(name) => format!("{name:?}"),
             Self::Field(name) => format!("\".{name}\""),
             Self::Variable(name) => format!("\"${name}\""),
@@ -63,7 +61,7 @@ struct Lexer<'a> {
     found: Vec<(Token, usize)>,
 }
 
-/// All words of a template and where in it each begins, in bytes; the last is `End`.
+/// Tokenizes a template, returning each token with its byte offset. The last token is `End`.
 pub(super) fn tokens(text: &str) -> Result<Vec<(Token, usize)>, TemplateError> {
     let mut lexer = Lexer { text, at: 0, found: Vec::new() };
     let mut trim = false;
@@ -102,7 +100,7 @@ impl<'a> Lexer<'a> {
         self.at += length;
     }
 
-    /// The end of an action, and whether blanks after it go.
+    /// If an action ends here, returns the length of its closing delimiter and whether to trim the following whitespace.
     fn close(&self) -> Option<(usize, bool)> {
         let rest = self.rest();
         let blanks = rest.len() - rest.trim_start_matches(BLANKS).len();
@@ -112,7 +110,7 @@ impl<'a> Lexer<'a> {
         rest.starts_with("}}").then_some((2, false))
     }
 
-    /// One action or comment from its `{{`, of which `open` bytes are read, and whether blanks after it go.
+    /// Lexes one action or comment, whose opening delimiter is `open` bytes long. Returns whether to trim the following whitespace.
     fn action(&mut self, open: usize) -> Result<bool, TemplateError> {
         let start = self.at;
         let comment = self.text[start + open..].trim_start_matches(BLANKS);
@@ -138,7 +136,7 @@ impl<'a> Lexer<'a> {
 
     fn word(&mut self) -> Result<(), TemplateError> {
         let rest = self.rest();
-        let c = rest.chars().next().expect("the caller saw that something is left");
+        let c = rest.chars().next().expect("the caller checked for the end of the input");
         let name = |from: usize| {
             let length = rest[from..].find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len() - from);
             (rest[from..from + length].to_owned(), from + length)
@@ -184,7 +182,7 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// A string, a raw string or a character.
+    /// Lexes a string, raw string or character literal.
     fn quoted(&mut self, quote: char) -> Result<(), TemplateError> {
         let (start, raw) = (self.at, quote == '`');
         let open = TemplateError { at: start, cause: Cause::OpenString };
@@ -216,7 +214,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// What a backslash stands for, as in Go's strings.
+/// Decodes a Go escape sequence after its backslash.
 fn escape(rest: &mut std::str::Chars<'_>, bytes: &mut Vec<u8>) -> Option<()> {
     let c = rest.next()?;
     let mut digits = |radix: u32, count: usize, first: u32| {

@@ -1,8 +1,8 @@
-//! Templates of `line_format` and `label_format`: the language of Go's `text/template` over the labels of one record,
-//! with the functions that Loki documents (<https://grafana.com/docs/loki/latest/query/template_functions/>).
+//! Templates for `line_format` and `label_format`: Go's `text/template` language with the functions that Loki documents
+//! (<https://grafana.com/docs/loki/latest/query/template_functions/>).
 //!
-//! A template is text that a query holds; text of a record is only ever data to it. It has no clock and no time zones,
-//! writes at most `TEMPLATE_BYTES_MAX` bytes, and ends after at most `TEMPLATE_WORK_MAX` of work.
+//! Templates come only from the query. Record contents are data and are never evaluated. There is no clock or time zone database. Output is
+//! limited to `TEMPLATE_BYTES_MAX` bytes, and work to `TEMPLATE_WORK_MAX` units.
 
 mod dates;
 mod error;
@@ -19,33 +19,33 @@ mod value;
 
 pub use error::{Cause, TemplateError};
 
-/// The record that a template writes.
+/// The record that a template is rendered for.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     /// The line, for `__line__`.
     pub line: &'a str,
     /// Nanoseconds since the Unix epoch, for `__timestamp__`.
     pub timestamp: i64,
-    /// The value of a label, for `.label`; one that the record does not have is empty.
+    /// Looks up a label for `.label`. A missing label renders as empty.
     pub lookup: &'a dyn Fn(&str) -> Option<&'a str>,
 }
 
-/// A template, ready to run.
+/// A compiled template.
 #[derive(Clone, Debug)]
 pub struct Template(parser::Tree);
 
 impl Template {
-    /// Reads a template; an error where it is none, or holds more than it may.
+    /// Parses a template. Fails if it is invalid or exceeds a limit.
     pub fn new(text: &str) -> Result<Self, TemplateError> {
         parser::parse(text).map(Self)
     }
 
-    /// Regular expressions that it holds compiled.
+    /// Returns the number of compiled regular expressions in the template.
     pub fn regexes(&self) -> usize {
         self.0.regexes
     }
 
-    /// What it makes of a record; an error where a function refuses what it is given, or a bound is passed.
+    /// Renders the template for a record. Fails if a function gets an invalid argument or a limit is exceeded.
     pub fn render(&self, context: &Context<'_>) -> Result<String, TemplateError> {
         run::render(&self.0, context)
     }

@@ -1,13 +1,13 @@
-//! Numbers as Go reads and writes them, and arithmetic on whatever a template takes for a number.
+//! Go-compatible number parsing and formatting, and the arithmetic template functions.
 //!
-//! Floating sums, differences, products and quotients are made in decimal, as Loki makes them: 0.1 and 0.2 are 0.3.
+//! As in Loki, floating-point addition, subtraction, multiplication and division use decimal arithmetic, so 0.1 + 0.2 is 0.3.
 
 use super::error::Cause;
 use super::functions::Call;
 use super::lexer::Token;
 use super::value::Value;
 
-/// A number of a template's text: whole ones are integers, those with a point or an exponent floating.
+/// Parses a number literal. It is a float if it has a point or an exponent, and an integer otherwise.
 pub(super) fn literal(word: &str) -> Option<Token> {
     let plain = word.replace('_', "");
     let digits = plain.trim_start_matches(['+', '-']);
@@ -19,13 +19,13 @@ pub(super) fn literal(word: &str) -> Option<Token> {
     }
     let known = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'e' | b'E' | b'+' | b'-'));
-    // Whole digits past the range of integers are refused rather than rounded.
+    // An integer that overflows is rejected instead of being rounded to a float.
     let floating = digits.contains(['.', 'e', 'E']);
     let found = plain.parse::<f64>().ok().filter(|found| known && floating && found.is_finite())?;
     Some(Token::Float(found))
 }
 
-/// A whole number: decimal, or after `0x`, `0o`, `0b` in that base; after a mere `0` in base 8 where `octal`.
+/// Parses a decimal integer, or one with a `0x`, `0o` or `0b` prefix. If `octal` is set, a leading `0` means base 8.
 fn integer(text: &str, octal: bool) -> Option<i64> {
     let negative = text.starts_with('-');
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -46,7 +46,7 @@ fn integer(text: &str, octal: bool) -> Option<i64> {
     i64::try_from(if negative { -found } else { found }).ok()
 }
 
-/// As `%g` writes it, or with `precision` digits.
+/// Formats like Go's `%g`, with `precision` significant digits if given.
 pub(super) fn general(value: f64, precision: Option<usize>) -> String {
     if !value.is_finite() {
         return special(value).to_owned();
@@ -59,7 +59,7 @@ pub(super) fn general(value: f64, precision: Option<usize>) -> String {
     let exponent: i32 = exponent.parse().expect("Rust writes a decimal exponent");
     let digits = if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits };
     let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // Six where the shortest digits are asked for: a million is 1e+06.
+    // Without a precision, the exponent threshold is 6, so a million is 1e+06.
     let limit = precision.map_or(6, |precision| precision.max(1) as i32);
     if exponent < -4 || exponent >= limit {
         return format!("{digits}{}", exponent_of(exponent));
@@ -68,7 +68,7 @@ pub(super) fn general(value: f64, precision: Option<usize>) -> String {
     format!("{value:.decimals$}")
 }
 
-/// As `%e` writes it.
+/// Formats like Go's `%e`.
 pub(super) fn scientific(value: f64, precision: usize) -> String {
     if !value.is_finite() {
         return special(value).to_owned();
@@ -78,7 +78,7 @@ pub(super) fn scientific(value: f64, precision: usize) -> String {
     format!("{digits}{}", exponent_of(exponent.parse().expect("Rust writes a decimal exponent")))
 }
 
-/// As `%f` writes it.
+/// Formats like Go's `%f`.
 pub(super) fn fixed(value: f64, precision: usize) -> String {
     if value.is_finite() { format!("{value:.precision$}") } else { special(value).to_owned() }
 }
@@ -97,7 +97,7 @@ fn exponent_of(exponent: i32) -> String {
     format!("e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs())
 }
 
-/// What a function that takes any number makes of a value: of a text what stands before its point; what is no number is 0.
+/// Converts any value to an integer. A numeric string is truncated at its decimal point, and non-numeric values become 0.
 pub(super) fn to_int(value: &Value<'_>) -> i64 {
     match value {
         Value::Int(value) => *value,
@@ -111,7 +111,7 @@ pub(super) fn to_int(value: &Value<'_>) -> i64 {
     }
 }
 
-/// As `to_int`, floating.
+/// Like `to_int`, but converts to a float.
 pub(super) fn to_float(value: &Value<'_>) -> f64 {
     match value {
         Value::Int(value) => *value as f64,
@@ -203,7 +203,7 @@ pub(super) fn float64<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::Float(to_float(&call.args[0])))
 }
 
-/// `round number digits`, and from which remainder on it goes up: `.5` where none is given.
+/// `round number digits [threshold]`. Rounds away from zero if the remainder is at least `threshold`, which defaults to 0.5.
 pub(super) fn round<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let (number, digits) = (to_float(&call.args[0]), call.int(1)?);
     let from = call.args.get(2).map_or(0.5, to_float);
@@ -212,7 +212,7 @@ pub(super) fn round<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let whole = scaled.trunc();
     let up = if scaled - whole >= from { 1.0 } else { 0.0 };
     let rounded = (whole + up) / scale;
-    // Past the precision of the number nothing is left to round.
+    // If scaling overflows, there is nothing to round.
     let found = if rounded.is_finite() { rounded.copysign(number) } else { number };
     Ok(Value::Float(if found == 0.0 { 0.0 } else { found }))
 }
@@ -224,14 +224,14 @@ struct Decimal {
     exponent: i32,
 }
 
-/// Two numbers joined in decimal; `None` where that leaves the range of decimals.
+/// Applies a decimal operation to two floats. Returns `None` if they are outside the range of `Decimal`.
 fn decimal(left: f64, right: f64, join: fn(Decimal, Decimal) -> Option<Decimal>) -> Option<f64> {
     let joined = join(Decimal::new(left)?, Decimal::new(right)?)?;
     format!("{}e{}", joined.coefficient, joined.exponent).parse().ok()
 }
 
 impl Decimal {
-    /// The shortest decimal that is this number.
+    /// Returns the shortest decimal that round-trips to `value`.
     fn new(value: f64) -> Option<Self> {
         let text = format!("{value:e}");
         let (digits, exponent) = text.split_once('e')?;
@@ -255,7 +255,7 @@ impl Decimal {
         Some(Self { coefficient, exponent: self.exponent + other.exponent })
     }
 
-    /// To sixteen decimals, halves away from zero.
+    /// Divides to sixteen decimal places, rounding halves away from zero.
     fn div(self, other: Self) -> Option<Self> {
         const DECIMALS: i32 = 16;
         let dividend = self.at(other.exponent.checked_sub(DECIMALS)?)?;

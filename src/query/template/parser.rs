@@ -1,6 +1,6 @@
-//! The words of a template to a tree in which every function, variable and regular expression is found already.
+//! The template parser. It resolves functions and variables and compiles regular expressions up front.
 //!
-//! `define`, `template` and `block` are left out: a template of LogQL is one text, and without them it always ends.
+//! `define`, `template` and `block` are not supported. A LogQL template is a single string, and without them it cannot recurse.
 
 use regex_automata::meta::Regex;
 
@@ -11,13 +11,13 @@ use crate::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
 use crate::query::error::{ParseCause, QueryError};
 use crate::query::pattern;
 
-/// Something that gives a value.
+/// A template expression.
 #[derive(Clone, Debug)]
 pub(super) struct Expr {
-    /// Where it begins, in bytes.
+    /// The byte offset in the template.
     pub(super) at: usize,
     pub(super) kind: Kind,
-    /// Expressions within each other, itself included.
+    /// The nesting depth, including this expression.
     depth: usize,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Expr {
 pub(super) enum RegexUse {
     Count,
     Replace,
-    /// `$` in the replacement stands for itself.
+    /// `$` in the replacement is literal.
     ReplaceLiteral,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Kind {
     Text(String),
     /// `.`
     Dot,
-    /// A variable by its place; 0 is `$`.
+    /// A variable by slot index. Slot 0 is `$`.
     Variable(usize),
     Field(Box<Expr>, String),
     /// `__line__`
@@ -47,9 +47,9 @@ pub(super) enum Kind {
     /// `__timestamp__`
     Timestamp,
     Call(&'static Function, Vec<Expr>),
-    /// The first that is false, or the last.
+    /// Evaluates to the first false argument, or the last.
     And(Vec<Expr>),
-    /// The first that is true, or the last.
+    /// Evaluates to the first true argument, or the last.
     Or(Vec<Expr>),
     Regex(RegexUse, Box<Regex>, Vec<Expr>),
 }
@@ -71,7 +71,7 @@ pub(super) enum Node {
     Write(Expr),
     /// `$x := ..` or `$x = ..`
     Set(usize, Expr),
-    /// `if` or, where it changes the dot, `with`.
+    /// `if`, or `with` if `changes_dot` is set.
     Choose {
         changes_dot: bool,
         arms: Vec<Arm>,
@@ -88,20 +88,20 @@ pub(super) enum Node {
     Continue,
 }
 
-/// A whole template.
+/// A parsed template.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     pub(super) nodes: Vec<Node>,
-    /// Variables that are alive at once at most, `$` included.
+    /// The maximum number of variables in scope at once, including `$`.
     pub(super) variables: usize,
     pub(super) regexes: usize,
 }
 
-/// What ended a list of nodes.
+/// The terminator of a list of nodes.
 #[derive(Clone, Copy, PartialEq)]
 enum Stop {
     End,
-    /// `else` and what it goes on with: `}}`, or another test.
+    /// `else`. `again` is set if another condition follows, as in `else if`.
     Else {
         again: bool,
     },
@@ -111,7 +111,7 @@ enum Stop {
 struct Parser {
     tokens: Vec<(Token, usize)>,
     at: usize,
-    /// Names of the variables that are alive, by their places.
+    /// The names of the variables in scope, by slot index.
     variables: Vec<String>,
     variables_most: usize,
     regexes: usize,
@@ -119,7 +119,6 @@ struct Parser {
     loops: usize,
 }
 
-/// Reads a template.
 pub(super) fn parse(text: &str) -> Result<Tree, TemplateError> {
     let tokens = lexer::tokens(text)?;
     let mut parser =
@@ -137,11 +136,11 @@ fn unexpected(at: usize, expected: &'static str, found: &Token) -> TemplateError
 }
 
 fn too_deep(depth: usize, at: usize) -> Result<(), TemplateError> {
-    let cause = Cause::TooMany { what: "blocks, parentheses or pipes within each other", max: TEMPLATE_DEPTH_MAX };
+    let cause = Cause::TooMany { what: "nested blocks, parentheses or pipes", max: TEMPLATE_DEPTH_MAX };
     if depth < TEMPLATE_DEPTH_MAX { Ok(()) } else { Err(TemplateError { at, cause }) }
 }
 
-/// An expression, unless too many are within each other.
+/// Creates an expression, checking the nesting limit.
 fn expr(at: usize, kind: Kind) -> Result<Expr, TemplateError> {
     let depth = match &kind {
         Kind::Field(of, _) => of.depth + 1,
@@ -173,7 +172,7 @@ impl Parser {
 
     fn next(&mut self) -> (Token, usize) {
         let found = self.tokens[self.at].clone();
-        // The end stands behind every other word.
+        // Never advance past the final `End` token.
         self.at = (self.at + 1).min(self.tokens.len() - 1);
         found
     }
@@ -205,7 +204,7 @@ impl Parser {
         found
     }
 
-    /// Nodes up to `end`, `else` or the end of the template, what it was, and where.
+    /// Parses nodes up to `end`, `else` or the end of the template. Also returns the terminator and its position.
     fn nodes(&mut self) -> Result<(Vec<Node>, Stop, usize), TemplateError> {
         let mut nodes = Vec::new();
         loop {
@@ -239,7 +238,7 @@ impl Parser {
         }
     }
 
-    /// What stands between `{{` and `}}`, and the block that it opens.
+    /// Parses an action, and the block that it opens, if any.
     fn action(&mut self, word: &str, at: usize) -> Result<Node, TemplateError> {
         match word {
             "if" => self.choose("if"),
@@ -268,7 +267,7 @@ impl Parser {
         }
     }
 
-    /// `$x :=` makes a variable, `$x =` finds one.
+    /// Declares a variable (`$x :=`) or resolves an existing one. Returns its slot index.
     fn variable(&mut self, name: String, at: usize, declare: bool) -> Result<usize, TemplateError> {
         if declare {
             self.variables.push(name);
@@ -279,13 +278,13 @@ impl Parser {
         found.ok_or(TemplateError { at, cause: Cause::Variable(name) })
     }
 
-    /// The words from here without their blanks, as far as they matter to assignments.
+    /// Returns the next four non-whitespace tokens, which is enough to recognize an assignment.
     fn ahead(&self) -> Vec<(&Token, usize)> {
         let words = self.tokens[self.at..].iter().enumerate().filter(|(_, (token, _))| *token != Token::Blank);
         words.take(4).map(|(at, (token, _))| (token, self.at + at)).collect()
     }
 
-    /// A pipeline, and the variable that it is for.
+    /// Parses a pipeline and the variable it is assigned to, if any.
     fn assignment(&mut self) -> Result<(Option<usize>, Expr), TemplateError> {
         let target = match self.ahead().as_slice() {
             [(Token::Variable(name), at), (Token::Symbol(sign @ (":=" | "=")), sign_at), ..] => {
@@ -306,7 +305,7 @@ impl Parser {
             loop {
                 let known = matches!(parser.peek(), Token::Name(name) if name == word);
                 if !known {
-                    return parser.refuse("\"}}\", or the word of the block again");
+                    return parser.refuse("\"}}\", or the keyword that opened the block (if or with)");
                 }
                 parser.next();
                 let (variable, test) = parser.assignment()?;
@@ -327,7 +326,7 @@ impl Parser {
         })
     }
 
-    /// The nodes after `{{else}}` up to `{{end}}`.
+    /// Parses the nodes between `{{else}}` and `{{end}}`.
     fn last(&mut self, at: usize) -> Result<Vec<Node>, TemplateError> {
         let scope = self.variables.len();
         let (nodes, stop, end) = self.nodes()?;
@@ -389,7 +388,7 @@ impl Parser {
         })
     }
 
-    /// Commands with `|` between them: each is the last argument of the next.
+    /// Parses commands separated by `|`. Each result is the last argument of the next command.
     fn pipeline(&mut self) -> Result<Expr, TemplateError> {
         let mut found = self.command(None)?;
         while *self.peek() == Token::Symbol("|") {
@@ -399,7 +398,7 @@ impl Parser {
         Ok(found)
     }
 
-    /// One command; what was piped into it is its last argument.
+    /// Parses one command, with `piped` as its last argument.
     fn command(&mut self, piped: Option<Expr>) -> Result<Expr, TemplateError> {
         self.skip_blank();
         let at = self.place();
@@ -420,7 +419,7 @@ impl Parser {
                 break;
             }
             if !blank {
-                return self.refuse("a blank, \"|\" or the end of the action");
+                return self.refuse("whitespace, \"|\" or the end of the action");
             }
             args.push(self.operand()?);
         }
@@ -437,7 +436,7 @@ impl Parser {
         }
     }
 
-    /// A value and the parts of it that are asked for without a blank.
+    /// Parses a value and any field accesses that directly follow it.
     fn operand(&mut self) -> Result<Expr, TemplateError> {
         let (token, at) = self.next();
         let kind = match token.clone() {
@@ -522,7 +521,7 @@ impl Parser {
         expr(at, kind)
     }
 
-    /// A function with a regular expression, which the template must hold itself.
+    /// Parses a call to a regex function. The regex must be a string literal.
     fn regex(&mut self, name: &'static str, usage: RegexUse, mut args: Vec<Expr>) -> Result<Kind, TemplateError> {
         let first = args.remove(0);
         let Kind::Text(text) = first.kind else {
@@ -546,7 +545,7 @@ impl Parser {
 }
 
 impl Kind {
-    /// As an error names what is no function.
+    /// Describes a non-function value for an error message.
     fn what(&self) -> &'static str {
         match self {
             Self::Nil => "nil",

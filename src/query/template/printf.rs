@@ -1,12 +1,12 @@
-//! `print`, `println` and `printf` as Go's `fmt` writes them. What does not fit its verb is written as an error in the
-//! text, as there: `%!d(string=x)`.
+//! `print`, `println` and `printf`, compatible with Go's `fmt`. As in Go, a value that does not fit its verb produces an inline error such
+//! as `%!d(string=x)`.
 
 use super::error::Cause;
 use super::functions::Call;
 use super::number;
 use super::value::{Output, Value};
 
-/// `print`: a blank between two values where neither is a text.
+/// `print`, which adds a space between two values if neither is a string.
 pub(super) fn print<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let mut out = Output::default();
     for (at, value) in call.args.iter().enumerate() {
@@ -19,7 +19,7 @@ pub(super) fn print<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(out.0))
 }
 
-/// `println`: a blank between all values, and a line break.
+/// `println`, which separates all values with spaces and appends a newline.
 pub(super) fn println<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let mut out = Output::default();
     for (at, value) in call.args.iter().enumerate() {
@@ -30,7 +30,7 @@ pub(super) fn println<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(out.0))
 }
 
-/// What stands between the `%` and its verb.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Clone, Copy, Default)]
 struct Flags {
     minus: bool,
@@ -45,7 +45,7 @@ struct Flags {
 struct Printer<'c, 'r> {
     values: &'c [Value<'r>],
     next: usize,
-    /// Whether the format chose values by their place: then none of them counts as left over.
+    /// Whether the format uses explicit argument indexes. If so, unused arguments are not reported.
     chosen: bool,
     out: Output,
 }
@@ -77,7 +77,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         self.out.push(")")
     }
 
-    /// A value with its type, in an error.
+    /// Writes a value with its type, for an inline error.
     fn typed(&mut self, value: &Value<'_>) -> Result<(), Cause> {
         if *value != Value::Nil {
             self.out.push(value.kind())?;
@@ -92,7 +92,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         Some(value)
     }
 
-    /// `[3]`: the next value is the third. What follows it, and whether there is such a value.
+    /// Parses an optional argument index such as `[3]`. Returns the remainder and whether the index is valid.
     fn choose<'t>(&mut self, text: &'t str) -> (&'t str, bool) {
         let Some((inner, after)) = text.strip_prefix('[').and_then(|text| text.split_once(']')) else {
             return (text, true);
@@ -105,7 +105,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         (after, true)
     }
 
-    /// A width or precision: digits, or `*` for the next value. `Err`: the value is no such number.
+    /// Parses a width or precision: digits, or `*` to use the next argument. Returns `Err` if that is not a valid integer.
     fn count<'t>(&mut self, text: &'t str) -> (&'t str, Result<Option<i64>, ()>) {
         if let Some(after) = text.strip_prefix('*') {
             let count = match self.take() {
@@ -119,7 +119,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         (&text[length..], count)
     }
 
-    /// One verb from behind its `%`, and what follows it.
+    /// Formats one verb, starting after its `%`, and returns the remainder.
     fn verb<'t>(&mut self, text: &'t str) -> Result<&'t str, Cause> {
         let mut flags = Flags::default();
         let length = text.find(|c: char| !matches!(c, '-' | '+' | '#' | ' ' | '0')).unwrap_or(text.len());
@@ -209,7 +209,7 @@ impl<'c, 'r> Printer<'c, 'r> {
         self.out.push(text)
     }
 
-    /// A number: zeros stand between its sign and its digits.
+    /// Writes a number. Zero padding goes between the sign and the digits.
     fn number(&mut self, negative: bool, digits: &str, flags: Flags, zeros: bool) -> Result<(), Cause> {
         let sign = match (negative, flags.plus, flags.blank) {
             (true, _, _) => "-",
@@ -243,7 +243,7 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 
     fn float(&mut self, verb: char, flags: Flags, number: f64) -> Result<(), Cause> {
-        // The longest of all has 1074 decimals.
+        // An f64 has at most 1074 decimal places.
         let precision = flags.precision.map(|precision| precision.min(1_100));
         let size = number.abs();
         let text = match verb {
@@ -281,7 +281,7 @@ impl<'c, 'r> Printer<'c, 'r> {
     }
 }
 
-/// As Go writes a text in its own language.
+/// Quotes a string as a Go literal.
 fn quoted(text: &str, quote: char) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push(quote);

@@ -1,4 +1,4 @@
-//! A template's tree over one record, to text. It ends: loops go over values that are there, and work is bounded.
+//! Renders a template for one record. Rendering always terminates, because loops are finite and total work is limited.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use super::functions::{Call, text as text_of};
 use super::parser::{Arm, Expr, Kind, Node, RegexUse, Tree};
 use super::value::{Output, Value, Work};
 
-/// Whether a loop goes on.
+/// The control flow after a node.
 #[derive(Clone, Copy, PartialEq)]
 enum Flow {
     On,
@@ -28,7 +28,6 @@ struct Run<'r, 'a> {
     work: Work,
 }
 
-/// What a template makes of a record.
 pub(super) fn render<'r>(tree: &'r Tree, context: &'r Context<'_>) -> Result<String, TemplateError> {
     let mut variables = vec![Value::Nil; tree.variables];
     variables[0] = Value::Labels;
@@ -115,7 +114,7 @@ impl<'r, 'a: 'r> Run<'r, 'a> {
             let (key, value) = match (&over, &mut entries) {
                 (Value::List(list), _) => (index, list[at].clone()),
                 (_, Some(entries)) => {
-                    let (key, value) = entries.next().expect("a map has as many entries as it says");
+                    let (key, value) = entries.next().expect("`count` is the length of the map");
                     (Value::text(key.clone()), value.clone())
                 }
                 (_, None) => (index.clone(), index),
@@ -136,7 +135,7 @@ impl<'r, 'a: 'r> Run<'r, 'a> {
         Ok(Flow::On)
     }
 
-    /// The value of an expression; what it cost is paid.
+    /// Evaluates an expression and charges its work.
     fn value(&mut self, expr: &'r Expr) -> Result<Value<'r>, TemplateError> {
         let refused = |cause| TemplateError { at: expr.at, cause };
         let value = match &expr.kind {
@@ -174,7 +173,7 @@ impl<'r, 'a: 'r> Run<'r, 'a> {
         exprs.iter().map(|expr| self.value(expr)).collect()
     }
 
-    /// The first value that counts as `wanted`, or the last.
+    /// Returns the first value whose truthiness equals `wanted`, or the last value.
     fn first_where(&mut self, parts: &'r [Expr], wanted: bool) -> Result<Value<'r>, TemplateError> {
         let mut found = Value::Nil;
         for part in parts {
@@ -186,7 +185,7 @@ impl<'r, 'a: 'r> Run<'r, 'a> {
         Ok(found)
     }
 
-    /// A label, empty where the record does not have it, or a part of a JSON object.
+    /// Returns a label, which is empty if missing, or a field of a JSON object.
     fn field(&self, of: &Value<'r>, name: &'r str) -> Result<Value<'r>, Cause> {
         match of {
             Value::Labels => Ok(Value::text((self.context.lookup)(name).unwrap_or(""))),
@@ -209,7 +208,7 @@ impl<'r, 'a: 'r> Run<'r, 'a> {
         };
         let text = text_of(name, &args[0])?;
         let with = args.get(1).map_or(Ok(""), |with| text_of(name, with))?;
-        // A search goes over a text more than once where its end has to be found.
+        // A regex search may scan the text more than once to find the bounds of a match.
         self.work.spend(text.len() * 4)?;
         match usage {
             RegexUse::Count => Ok(Value::Int(regex.find_iter(text).count() as i64)),
@@ -227,7 +226,7 @@ fn replaced<'r>(
     let mut out = Output::default();
     let mut last = 0;
     for captures in regex.captures_iter(text) {
-        let found = captures.get_match().expect("captures are of a match");
+        let found = captures.get_match().expect("captures_iter yields only matches");
         out.push(&text[last..found.start()])?;
         with(&captures, &mut out)?;
         last = found.end();
@@ -236,8 +235,8 @@ fn replaced<'r>(
     Ok(Value::Text(Cow::Owned(out.0)))
 }
 
-/// A replacement with its captures: `$1`, `${1}`, `$name`, `${name}`, and `$$` for a dollar. A name is as long as it
-/// can be; one that the expression does not have is empty.
+/// Expands a replacement string: `$1`, `${1}`, `$name`, `${name}`, and `$$` for a dollar sign. The longest possible name is used, and an
+/// unknown name expands to nothing.
 fn expand(with: &str, regex: &Regex, captures: &Captures, text: &str, out: &mut Output) -> Result<(), Cause> {
     let mut rest = with;
     while let Some(start) = rest.find('$') {

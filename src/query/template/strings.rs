@@ -1,4 +1,4 @@
-//! Functions from text to text. Places and lengths are counted in characters.
+//! String template functions. Positions and lengths are in characters.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,14 +11,14 @@ fn chars(text: &str) -> usize {
     text.chars().count()
 }
 
-/// Where a character begins; the end of the text where it has fewer.
+/// Returns the byte offset of the character at index `count`, or the length of `text` if it is shorter.
 fn offset(text: &str, count: usize) -> usize {
     text.char_indices().nth(count).map_or(text.len(), |(at, _)| at)
 }
 
-/// A number of characters or times; below zero it means nothing.
+/// Returns an argument as a non-negative count.
 fn count(call: &Call<'_, '_>, at: usize) -> Result<usize, Cause> {
-    usize::try_from(call.int(at)?).map_err(|_| call.refuse(at, "number from zero"))
+    usize::try_from(call.int(at)?).map_err(|_| call.refuse(at, "non-negative number"))
 }
 
 pub(super) fn align_left<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
@@ -38,7 +38,7 @@ pub(super) fn align_right<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Caus
     Ok(Value::text(out.0))
 }
 
-/// So many characters from the start, or below zero from the end.
+/// Keeps the first `count` characters, or the last if `count` is negative.
 pub(super) fn trunc<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let (count, text) = (call.int(0)?, call.text(1)?);
     let size = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
@@ -47,7 +47,7 @@ pub(super) fn trunc<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(part.to_owned()))
 }
 
-/// From a character to before another; a start below zero is the start, an end below zero or past the text its end.
+/// Returns the characters in `start..end`. A negative start means the beginning. A negative or too large end means the end.
 pub(super) fn substr<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let (start, end, text) = (call.int(0)?, call.int(1)?, call.text(2)?);
     let from = usize::try_from(start).map_or(0, |start| offset(text, start));
@@ -86,7 +86,7 @@ pub(super) fn replace<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     replaced(call.text(2)?, call.text(0)?, call.text(1)?, usize::MAX)
 }
 
-/// The first so many; all of them where the number is below zero.
+/// Replaces the first n matches, or all if n is negative.
 pub(super) fn replace_some<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let most = usize::try_from(call.int(3)?).unwrap_or(usize::MAX);
     replaced(call.text(0)?, call.text(1)?, call.text(2)?, most)
@@ -108,7 +108,7 @@ pub(super) fn trim<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(call.text(0)?.trim().to_owned()))
 }
 
-/// Without the given characters at the start, the end, or both.
+/// Trims the given characters from the start, the end, or both.
 fn trimmed<'r>(text: &str, unwanted: &str, start: bool, end: bool) -> Value<'r> {
     let unwanted: BTreeSet<char> = unwanted.chars().collect();
     let is_unwanted = |c: char| unwanted.contains(&c);
@@ -168,7 +168,7 @@ pub(super) fn has_suffix<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause
     Ok(Value::Bool(call.text(1)?.ends_with(call.text(0)?)))
 }
 
-/// Characters whose other case is more than one character stay, as in Go.
+/// As in Go, a character is unchanged if its case mapping has several characters.
 fn cased<I: Iterator<Item = char>>(c: char, mut other: I) -> char {
     match (other.next(), other.next()) {
         (Some(other), None) => other,
@@ -188,7 +188,7 @@ pub(super) fn upper<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(ascii.unwrap_or_else(|| text.chars().map(|c| cased(c, c.to_uppercase())).collect())))
 }
 
-/// The first letter of each word large.
+/// Capitalizes the first letter of each word.
 pub(super) fn title<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     let mut inside = false;
     let letter = |c: char| {
@@ -215,9 +215,9 @@ pub(super) fn b64enc<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     Ok(Value::text(out))
 }
 
-/// Bytes that are no UTF-8 are replaced, for a line is text.
+/// Invalid UTF-8 is replaced with U+FFFD, because lines must be valid strings.
 pub(super) fn b64dec<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
-    let bytes = decoded(call.text(0)?).ok_or_else(|| call.refuse(0, "base64"))?;
+    let bytes = decoded(call.text(0)?).ok_or_else(|| call.refuse(0, "base64 string"))?;
     Ok(Value::text(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
@@ -274,7 +274,7 @@ pub(super) fn urldecode<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause>
     Ok(Value::text(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// A text with some of its characters written otherwise.
+/// Applies `escape` to each character of the first argument.
 fn escaped<'r>(call: &Call<'_, 'r>, escape: fn(char) -> Option<Cow<'static, str>>) -> Result<Value<'r>, Cause> {
     let mut text = Output::default();
     call.args[0].write_inner(&mut text)?;
@@ -311,7 +311,7 @@ pub(super) fn js<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     })
 }
 
-/// As a query of a URL writes it.
+/// Encodes a string for a URL query.
 pub(super) fn urlencode<'r>(call: &mut Call<'_, 'r>) -> Result<Value<'r>, Cause> {
     escaped(call, |c| match c {
         ' ' => Some("+".into()),

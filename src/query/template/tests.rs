@@ -1,4 +1,4 @@
-//! Templates against what Loki's and Go's documentation say of them.
+//! Tests templates against the Loki and Go documentation.
 
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ fn refused(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn labels_line_and_timestamp_are_written() {
+fn renders_labels_line_and_timestamp() {
     agree(&[
         ("", ""),
         ("plain }} text", "plain }} text"),
@@ -65,7 +65,7 @@ fn labels_line_and_timestamp_are_written() {
 }
 
 #[test]
-fn blanks_and_comments_go_where_they_are_told_to() {
+fn trims_whitespace_and_removes_comments() {
     agree(&[
         ("a {{- 1 -}} b", "a1b"),
         ("a \n\t{{- \"x\" }} b", "ax b"),
@@ -78,7 +78,7 @@ fn blanks_and_comments_go_where_they_are_told_to() {
 }
 
 #[test]
-fn blocks_choose_and_repeat() {
+fn conditionals_and_loops_work_as_in_go() {
     agree(&[
         ("{{ if and (contains \"he\" \"hello\") (contains \"llo\" \"hello\") }} yes {{end}}", " yes "),
         ("{{ if or (contains \"he\" \"hello\") (contains \"x\" \"hello\") }} yes {{end}}", " yes "),
@@ -104,7 +104,7 @@ fn blocks_choose_and_repeat() {
 }
 
 #[test]
-fn the_documented_text_functions_give_what_is_documented() {
+fn string_functions_match_the_loki_docs() {
     agree(&[
         ("{{ alignLeft 5 \"hello world\"}}", "hello"),
         ("{{ alignLeft 5 \"hi\"}}|", "hi   |"),
@@ -141,7 +141,7 @@ fn the_documented_text_functions_give_what_is_documented() {
 }
 
 #[test]
-fn the_documented_conditions_hold() {
+fn logical_functions_match_the_loki_docs() {
     agree(&[
         ("{{ if contains \"ErrTimeout\" .err }} timeout {{end}}", " timeout "),
         ("{{ if eq \"ErrTimeout\" .err }} timeout {{end}}{{ if eq \"hello\" \"hello\" }} yes {{end}}", " yes "),
@@ -159,7 +159,7 @@ fn the_documented_conditions_hold() {
 }
 
 #[test]
-fn the_documented_numbers_come_out() {
+fn math_functions_match_the_loki_docs() {
     agree(&[
         ("{{ add 3 2 5 }}", "10"),
         ("{{ addf 3.5 2 5 }}", "10.5"),
@@ -187,7 +187,7 @@ fn the_documented_numbers_come_out() {
 }
 
 #[test]
-fn the_documented_expressions_count_and_replace() {
+fn regex_functions_match_the_loki_docs() {
     agree(&[
         ("{{ count \"a|b\" \"abab\" }} {{ count \"o\" \"foo\" }}", "4 2"),
         ("{{ __line__ | count \"[A-Z]\"}}", "5"),
@@ -199,7 +199,7 @@ fn the_documented_expressions_count_and_replace() {
 }
 
 #[test]
-fn the_documented_times_are_written_and_read() {
+fn time_functions_match_the_loki_docs() {
     agree(&[
         ("{{ date \"2006-01-02\" (unixToTime .from) }}", "2023-03-23"),
         ("{{ .foo | duration }} {{ duration_seconds .foo }}", "5400 5400"),
@@ -221,7 +221,7 @@ fn the_documented_times_are_written_and_read() {
 }
 
 #[test]
-fn layouts_are_those_of_go() {
+fn time_layouts_work_as_in_go() {
     for (layout, want) in [
         ("Mon Jan _2 15:04:05 2006", "Sat Feb  4 21:00:57 2012"),
         ("Mon Jan _2 15:04:05 MST 2006", "Sat Feb  4 21:00:57 UTC 2012"),
@@ -259,7 +259,7 @@ fn layouts_are_those_of_go() {
 }
 
 #[test]
-fn printf_is_that_of_go() {
+fn printf_works_as_in_go() {
     agree(&[
         (r#"{{ printf "The IP address was %s" .remote_addr }}"#, "The IP address was 129.168.1.1"),
         (
@@ -292,7 +292,7 @@ fn printf_is_that_of_go() {
 }
 
 #[test]
-fn texts_are_escaped_as_go_escapes_them() {
+fn escaping_works_as_in_go() {
     agree(&[
         (r#"{{ html "<a href='x'>&" }}"#, "&lt;a href=&#39;x&#39;&gt;&amp;"),
         (r#"{{ js "it's <b>\n" }}"#, r"it\'s \u003Cb\u003E\u000A"),
@@ -301,7 +301,7 @@ fn texts_are_escaped_as_go_escapes_them() {
 }
 
 #[test]
-fn templates_that_are_none_are_refused_with_their_place() {
+fn invalid_templates_are_rejected_with_a_position() {
     refused(&[
         ("{{ .a", "at byte 0 of the template: the action that starts here is not closed by }}"),
         ("x{{/* a", "comment"),
@@ -322,7 +322,7 @@ fn templates_that_are_none_are_refused_with_their_place() {
         ("{{ lower .a .b }}", "lower takes 1 arguments, not 2"),
         ("{{ round 1 }}", "round takes 2 to 3 arguments, not 1"),
         ("{{ eq 1 }}", "eq takes at least 2 arguments, not 1"),
-        (r#"{{ contains("a" "b") }}"#, "expected a blank"),
+        (r#"{{ contains("a" "b") }}"#, "expected whitespace"),
         ("{{ (lower .a }}", "expected \")\", found \"}}\""),
         ("{{ if .a }}x", "expected {{end}}, found the end of the template"),
         ("{{ end }}", "found \"end\""),
@@ -333,32 +333,32 @@ fn templates_that_are_none_are_refused_with_their_place() {
         (r#"{{ define "x" }}{{ end }}"#, "define is not supported"),
         (r#"{{ template "x" }}"#, "template is not supported"),
         ("{{ now }}", "now is not supported"),
-        ("{{ count .a .b }}", "the regular expression of count must be a string in the template"),
+        ("{{ count .a .b }}", "the regular expression of count must be a string literal in the template"),
         (r#"{{ "(" | count "(" }}"#, "error parsing regexp"),
     ]);
 }
 
 #[test]
-fn values_that_mean_nothing_to_a_function_are_refused() {
+fn invalid_function_arguments_are_rejected() {
     refused(&[
         ("{{ div 1 0 }}", "at byte 3 of the template: div: division by zero"),
         ("{{ mod 1 .empty }}", "mod: division by zero"),
         ("{{ divf 1 0 }}", "divf: division by zero"),
         ("{{ lower 1 }}", "lower: expected string, found int"),
         (r#"{{ trunc "1" .a }}"#, "trunc: expected int, found string"),
-        (r#"{{ repeat -1 "a" }}"#, "repeat: \"-1\" is no number from zero"),
-        ("{{ .a.b }}", "there is no \"b\" in string"),
+        (r#"{{ repeat -1 "a" }}"#, "repeat: \"-1\" is not a valid non-negative number"),
+        ("{{ .a.b }}", "cannot access field \"b\" of type string"),
         (r#"{{ eq 1 "1" }}"#, "eq: incompatible types for comparison: int and string"),
         ("{{ lt true false }}", "incompatible types"),
-        (r#"{{ index (fromJson "[1]") 1 }}"#, "index: 1 is out of range, there are 1"),
+        (r#"{{ index (fromJson "[1]") 1 }}"#, "index: index 1 is out of range for length 1"),
         (r#"{{ slice "abc" 2 1 }}"#, "out of range"),
         ("{{ len 1 }}", "len: expected string, list or map, found int"),
         ("{{ range .a }}{{ end }}", "range: expected list, map or int, found string"),
-        (r#"{{ duration "1d" }}"#, "duration: \"1d\" is no duration"),
-        (r#"{{ bytes "x" }}"#, "bytes: \"x\" is no quantity of bytes"),
-        (r#"{{ b64dec "a" }}"#, "b64dec: \"a\" is no base64"),
-        (r#"{{ urldecode "%zz" }}"#, "urldecode: \"%zz\" is no URL encoding"),
-        (r#"{{ unixToTime "12" }}"#, "unixToTime: \"12\" is no time"),
+        (r#"{{ duration "1d" }}"#, "duration: \"1d\" is not a valid duration"),
+        (r#"{{ bytes "x" }}"#, "bytes: \"x\" is not a valid byte size"),
+        (r#"{{ b64dec "a" }}"#, "b64dec: \"a\" is not a valid base64 string"),
+        (r#"{{ urldecode "%zz" }}"#, "urldecode: \"%zz\" is not a valid URL encoding"),
+        (r#"{{ unixToTime "12" }}"#, "unixToTime: \"12\" is not a valid Unix timestamp"),
         (r#"{{ toDateInZone "2006" "Europe/Berlin" "2020" }}"#, "UTC or Local"),
         (r#"{{ date "2006" .a }}"#, "date: expected time, found string"),
         ("{{ . }}", "writing all labels at once is not supported"),
@@ -366,7 +366,7 @@ fn values_that_mean_nothing_to_a_function_are_refused() {
 }
 
 #[test]
-fn output_and_work_are_bounded() {
+fn output_and_work_are_limited() {
     let long = Cause::TooLong { max: TEMPLATE_BYTES_MAX };
     for template in [
         r#"{{ repeat 262145 "a" }}"#,
@@ -395,7 +395,7 @@ fn output_and_work_are_bounded() {
 }
 
 #[test]
-fn what_is_within_each_other_is_bounded() {
+fn nesting_depth_and_regex_count_are_limited() {
     for (open, close) in [("{{ if true }}", "{{ end }}"), ("{{ range 1 }}", "{{ end }}")] {
         let nested = |depth: usize| format!("{}x{}", open.repeat(depth), close.repeat(depth));
         assert_eq!(rendered(&nested(TEMPLATE_DEPTH_MAX)).as_deref(), Ok("x"));
@@ -451,7 +451,7 @@ const ARGUMENTS: [&str; 20] = [
     "`%5.3d %-8q %+x %[1]v %*f`",
 ];
 
-/// Texts close to templates, so that most get past the parser.
+/// Generates nearly valid templates, so that most get past the parser.
 fn close_to_a_template() -> impl Strategy<Value = String> {
     let names: Vec<_> = super::functions::FUNCTIONS.iter().map(|function| function.name).collect();
     let value = prop_oneof![
@@ -483,7 +483,7 @@ proptest! {
     }
 
     #[test]
-    fn every_function_bears_every_argument(
+    fn no_function_panics_on_any_argument(
         function in 0..super::functions::FUNCTIONS.len(),
         args in prop::collection::vec(prop::sample::select(ARGUMENTS.to_vec()), 3),
     ) {
@@ -496,7 +496,7 @@ proptest! {
     }
 
     #[test]
-    fn base64_and_url_encoding_come_back(text in "[^`]{0,40}") {
+    fn base64_and_url_encoding_round_trip(text in "[^`]{0,40}") {
         for (there, back) in [("b64enc", "b64dec"), ("urlencode", "urldecode")] {
             let template = format!("{{{{ `{text}` | {there} | {back} }}}}");
             prop_assert_eq!(rendered(&template), Ok(text.clone()));
@@ -504,7 +504,7 @@ proptest! {
     }
 
     #[test]
-    fn times_come_back(nanos in 1_000_000_000_000_000_000_i64..) {
+    fn times_round_trip(nanos in 1_000_000_000_000_000_000_i64..) {
         let layout = "\"2006-01-02T15:04:05.999999999Z07:00\"";
         let time = format!("toDate {layout} (date {layout} (unixToTime \"{nanos}\"))");
         prop_assert_eq!(rendered(&format!("{{{{ {time} | unixEpochNanos }}}}")), Ok(nanos.to_string()));

@@ -1,5 +1,4 @@
-//! What a template works with: values, whether they count as true, how they are written, and how much work and text
-//! there may be.
+//! Template values, their truthiness and formatting, and the limits on output and work.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,10 +10,10 @@ use super::error::Cause;
 use super::number;
 use crate::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_WORK_MAX};
 
-/// One value.
+/// A template value.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value<'a> {
-    /// `nil`, JSON's `null`, and what a JSON object does not have.
+    /// `nil`, JSON `null`, or a missing key of a JSON object.
     Nil,
     Bool(bool),
     Int(i64),
@@ -23,7 +22,7 @@ pub(super) enum Value<'a> {
     Time(Time),
     List(Rc<Vec<Value<'a>>>),
     Map(Rc<BTreeMap<String, Value<'a>>>),
-    /// All labels of the record: `.` where nothing has changed it.
+    /// All labels of the record. This is the initial value of `.`.
     Labels,
 }
 
@@ -32,7 +31,7 @@ impl<'a> Value<'a> {
         Self::Text(text.into())
     }
 
-    /// The type, as errors name it.
+    /// Returns the type name for error messages.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Self::Nil => "nil",
@@ -47,7 +46,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether `if` takes it: neither zero nor empty.
+    /// Returns true if the value is neither zero nor empty.
     pub(super) fn is_true(&self) -> bool {
         match self {
             Self::Nil => false,
@@ -61,7 +60,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Writes it as `{{ }}` does.
+    /// Writes the value as an action does.
     pub(super) fn write(&self, out: &mut Output) -> Result<(), Cause> {
         match self {
             Self::Nil => out.push("<no value>"),
@@ -76,7 +75,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// As `%v` of Go's `fmt` writes it.
+    /// Writes the value like Go's `%v`.
     pub(super) fn write_inner(&self, out: &mut Output) -> Result<(), Cause> {
         match self {
             Self::Nil => out.push("<nil>"),
@@ -107,7 +106,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Bytes that a function may go over when it is given this.
+    /// Returns the number of bytes that a function may have to process for this value.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
@@ -123,7 +122,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// A JSON document; its depth is bounded by the reader. Numbers are floating, as in Go.
+/// Parses a JSON document. serde_json limits its depth. All numbers become floats, as in Go.
 pub(super) fn from_json<'a>(text: &str) -> Option<Value<'a>> {
     fn value<'a>(json: serde_json::Value) -> Value<'a> {
         match json {
@@ -140,7 +139,7 @@ pub(super) fn from_json<'a>(text: &str) -> Option<Value<'a>> {
     serde_json::from_str(text).ok().map(value)
 }
 
-/// Text that may not grow past `TEMPLATE_BYTES_MAX`.
+/// A string buffer limited to `TEMPLATE_BYTES_MAX`.
 #[derive(Debug, Default)]
 pub(super) struct Output(pub(super) String);
 
@@ -158,23 +157,23 @@ impl Output {
     }
 
     pub(super) fn push_display(&mut self, value: impl std::fmt::Display) -> Result<(), Cause> {
-        write!(self.0, "{value}").expect("a string takes what is written");
+        write!(self.0, "{value}").expect("writing to a String cannot fail");
         self.reserve(0)
     }
 
-    /// Whether so many bytes more are allowed.
+    /// Checks that `more` additional bytes fit within the limit.
     pub(super) fn reserve(&self, more: usize) -> Result<(), Cause> {
         let fits = self.0.len().saturating_add(more) <= TEMPLATE_BYTES_MAX;
         if fits { Ok(()) } else { Err(Cause::TooLong { max: TEMPLATE_BYTES_MAX }) }
     }
 }
 
-/// What one rendering may still do: about one unit for each byte that is gone over.
+/// The remaining work allowance of one rendering. One unit is about one byte processed.
 #[derive(Debug)]
 pub(super) struct Work(usize);
 
 impl Work {
-    /// A step without any text.
+    /// The fixed cost of one evaluation step.
     pub(super) const STEP: usize = 64;
 
     pub(super) fn new() -> Self {

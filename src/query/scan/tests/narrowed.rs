@@ -1,12 +1,12 @@
-//! Who sees some streams alone is answered as by a cluster that has no others.
+//! Tests that a caller restricted to some streams gets the same results as from a cluster that has only those streams.
 
 use super::*;
 
-/// What somebody may see, as a token says it.
+/// Token selectors that restrict the visible streams.
 const SEEN: [&str; 5] =
     [r#"{app="a"}"#, r#"{app!="a"}"#, r#"{app=~"a|ab", level="x"}"#, r#"{level=""}"#, r#"{app!~"a.*"}"#];
 
-/// An answer without what differs between two clusters that hold the same records: offsets, and how records lie in blocks.
+/// Clears the fields that may differ between two clusters with the same records: offsets and chunk counts.
 fn plain(mut outcome: Outcome) -> Outcome {
     if let Outcome::Records(records) = &mut outcome {
         records.iter_mut().for_each(|record| record.offset = 0);
@@ -16,7 +16,7 @@ fn plain(mut outcome: Outcome) -> Outcome {
     outcome
 }
 
-/// Everything that can be asked.
+/// Returns queries of every kind.
 fn questions(limit: u64) -> Vec<Query> {
     let range = |text: &str| {
         let parameters =
@@ -55,7 +55,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn under_a_selector_every_answer_is_that_of_a_cluster_with_those_streams_alone(
+    fn restricted_results_equal_those_of_a_cluster_with_only_the_visible_streams(
         batches in prop::collection::vec(prop::collection::vec(sent("[ab ]{0,6}"), 1..8), 0..12),
         seen in 0..SEEN.len(),
         limit in 1_u64..20,

@@ -1,4 +1,4 @@
-//! What a query should find, by a plain walk over the records.
+//! A naive reference implementation of query evaluation.
 
 use super::*;
 
@@ -28,14 +28,14 @@ pub(super) fn passing(all: &[AnswerRecord], selector: usize, filter: usize) -> V
 pub(super) fn everything() -> LogExpr {
     match crate::query::parser::parse("{app=~`.+`}").unwrap() {
         Expr::Logs(logs) => logs,
-        Expr::Metric(_) => panic!("a log query"),
+        Expr::Metric(_) => panic!("expected a log query"),
     }
 }
 
 pub(super) type Stages = fn() -> Vec<Stage>;
 pub(super) type Process = fn(AnswerRecord) -> Option<AnswerRecord>;
 
-/// Stages, and what they make of one record.
+/// Test pipelines, each with a function that computes its expected output.
 pub(super) const PIPELINES: [(Stages, Process); 6] = [
     (
         || vec![Stage::Regexp("(?P<app>[ab])".to_owned()), equal("app_extracted", "a")],
@@ -96,7 +96,7 @@ pub(super) fn equal(name: &str, value: &str) -> Stage {
     Stage::Labels(LabelFilter::Text(Matcher { name: name.to_owned(), op: MatchOp::Equal, value: value.to_owned() }))
 }
 
-/// Metadata as stages see it: by name, and under another one where its own is taken.
+/// Sorts the metadata and adds `_extracted` to names that collide with a stream label, as a pipeline does.
 pub(super) fn moved(mut record: AnswerRecord) -> AnswerRecord {
     for (name, _) in &mut record.metadata {
         if record.labels.get(name).is_some() {
@@ -107,14 +107,14 @@ pub(super) fn moved(mut record: AnswerRecord) -> AnswerRecord {
     record
 }
 
-/// Without a label.
+/// Removes a stream label.
 pub(super) fn stripped(record: AnswerRecord, unwanted: &str) -> AnswerRecord {
     let mut record = moved(record);
     record.labels = Labels::new(record.labels.iter().filter(|(name, _)| *name != unwanted));
     record
 }
 
-/// The window counts of a record set, by a rule that names a record's series.
+/// Counts records or bytes per window. `name` returns the series of a record.
 pub(super) fn naive(
     records: &[AnswerRecord],
     points: &[i64],
@@ -138,7 +138,7 @@ pub(super) fn naive(
 }
 
 pub(super) fn matrix(outcome: Outcome) -> Vec<(Labels, Vec<(u32, f64)>)> {
-    let Outcome::Matrix(_, series) = outcome else { panic!("a matrix") };
+    let Outcome::Matrix(_, series) = outcome else { panic!("expected a matrix") };
     series.into_iter().map(|series| (series.labels, series.points)).collect()
 }
 
@@ -146,7 +146,7 @@ pub(super) fn whole(record: &AnswerRecord) -> Labels {
     folded(&record.labels, record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())))
 }
 
-/// The pairs of a logfmt line.
+/// Returns the key-value pairs of a logfmt line.
 pub(super) fn pairs_of(record: &AnswerRecord) -> impl Iterator<Item = (&str, &str)> {
     record.line.split(' ').filter_map(|pair| pair.split_once('='))
 }
@@ -155,18 +155,18 @@ pub(super) fn number_of(record: &AnswerRecord) -> Option<f64> {
     pairs_of(record).find(|(name, _)| *name == "n").and_then(|(_, value)| value.parse().ok())
 }
 
-/// Its labels with those that a parser finds, but for the number.
+/// Returns a record's labels, including its logfmt fields except `n`.
 pub(super) fn parsed(record: &AnswerRecord) -> Labels {
     let whole = whole(record);
     Labels::new(whole.iter().chain(pairs_of(record).filter(|(name, _)| *name != "n")))
 }
 
-/// The multiples of the step from the last one that is not after the start to the first one that is not before the end.
+/// Returns the multiples of `step`, from `start` rounded down to the end rounded up.
 pub(super) fn points_of(start: i64, length: i64, step: i64) -> Vec<i64> {
     (-80..160).map(|point| point * step).filter(|at| *at > start - step && *at < start + length + step).collect()
 }
 
-/// What an aggregation makes of the numbers in a window, which come in the order of time, shard and offset.
+/// Aggregates the values of one window, which must be sorted by timestamp, shard and offset.
 pub(super) fn plain_fold(op: &str, window: i64, numbers: &[f64]) -> f64 {
     let (count, sum) = (numbers.len() as f64, numbers.iter().sum::<f64>());
     let mut sorted = numbers.to_vec();

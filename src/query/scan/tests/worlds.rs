@@ -1,8 +1,8 @@
-//! Shards with the records that they were given, in heads and segments, and scans of them.
+//! Test fixtures: shards with known records in heads and segments, and helpers to query them.
 
 use super::*;
 
-/// One shard and every record it was given, in the order of their offsets.
+/// A shard snapshot and all of its records in offset order.
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) view: View,
@@ -16,7 +16,7 @@ pub(super) struct Sent {
     pub(super) timestamp: i64,
     pub(super) line: String,
     pub(super) level: Option<u8>,
-    /// Whether the shard is sealed after this batch.
+    /// Whether to seal the head after this record's batch.
     pub(super) seal: bool,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn world_on(disk: &LossyDisk, id: u32, batches: &[Vec<Sent>]) -> Worl
     let (mut index, mut all, mut segments) = (0, Vec::new(), Vec::new());
     let mut encoder = l0::Encoder::new();
     for batch in batches.iter().filter(|batch| !batch.is_empty()) {
-        // Runs of one stream, as a listener hands them over.
+        // Runs of records per stream, as a listener submits them.
         let mut streams: Vec<StreamRecords> = Vec::new();
         for sent in batch {
             let labels = stream_labels(sent.stream);
@@ -74,7 +74,7 @@ pub(super) fn world_on(disk: &LossyDisk, id: u32, batches: &[Vec<Sent>]) -> Worl
         assert!(matches!(applied, Applied::Batch(_)));
         if batch.iter().any(|sent| sent.seal) {
             let Applied::Seal(job) = apply(&mut shard, &mut index, Command::encode_seal(Index(0))) else {
-                panic!("a seal")
+                panic!("expected a seal job")
             };
             segments.push(sealed(disk, &job));
             shard.sealed(job.position().index);
@@ -96,7 +96,7 @@ pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Arc<Segment> {
     Arc::new(Segment::open(disk, job.shard(), &meta).unwrap())
 }
 
-/// What a scan finds that pauses before every third record.
+/// Runs a scan that pauses before every third record, and round-trips its request and result.
 pub(super) fn scanned(request: &ShardRequest, view: &View) -> Partial {
     let request = ShardRequest::decode(&request.encode()).unwrap();
     let mut scan = Scan::new(&request, view).unwrap();
@@ -140,7 +140,7 @@ pub(super) fn worlds() -> impl Strategy<Value = Vec<World>> {
     worlds_of("[ab ]{0,6}")
 }
 
-/// Two shards with lines as a regular expression draws them.
+/// Generates two shards whose lines match the regex `line`.
 pub(super) fn worlds_of(line: &'static str) -> impl Strategy<Value = Vec<World>> {
     prop::collection::vec(prop::collection::vec(sent(line), 1..8), 0..12).prop_map(|batches| {
         let of = |shard: usize| -> Vec<Vec<Sent>> {
