@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use millpond::entry::{SegmentMeta, segments_within};
+use millpond::entry::segments_within;
 use millpond::id::{Offset, ShardId};
-use millpond::merging;
 use millpond::shard::{self, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{self, Segment, SegmentWriter};
@@ -13,20 +12,6 @@ use super::sealing::SealWork;
 use super::{Machine, MachineError};
 
 impl Machine {
-    /// The first and the last offset of the segments that should become one; `None` where there are none.
-    pub fn merge_next(&self, policy: &merging::Policy, busy: bool) -> Option<(Offset, Offset)> {
-        let Self::Shard(machine) = self else { return None };
-        let first = machine.shard.first_offset();
-        let reads = |segment: &Arc<Segment>| {
-            let from = segment.meta().from;
-            from >= first && !segment.is_lost() && !machine.unreadable.contains(&from)
-        };
-        machine.segments.split(|segment| !reads(segment)).find_map(|segments| {
-            let segments: Vec<SegmentMeta> = segments.iter().map(|segment| *segment.meta()).collect();
-            policy.next(&segments, busy)
-        })
-    }
-
     /// The segment that holds this record could not be read to be merged.
     pub fn cannot_merge(&mut self, offset: Offset) {
         let Self::Shard(machine) = self else { return };

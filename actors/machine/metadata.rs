@@ -6,19 +6,17 @@ use bytes::Bytes;
 use millpond::cluster::{self, Cluster};
 use millpond::entry::Position;
 use millpond::id::Index;
-use millpond::limits;
 use millpond::storage::disk::Disk;
 use millpond::storage::snapshot;
 
 use super::restoring::Origin;
-use super::sealing::SealWork;
 use super::{Applied, MachineError};
 
 /// The metadata group's state.
 #[derive(Debug)]
 pub struct MetadataMachine {
     cluster: Arc<Cluster>,
-    pub(super) applied: Index,
+    pub(super) applied: Position,
     pub(super) sealed: Index,
     /// A newer snapshot than the one that was read is damaged.
     pub(super) damaged: bool,
@@ -32,11 +30,14 @@ impl MetadataMachine {
             tracing::warn!(name: "snapshot_corrupt", index = index.0, %error, "a snapshot of the metadata group is damaged and left aside");
         }
         let Some(stored) = latest.newest else {
-            return Ok((Self { cluster: Arc::default(), applied: Index(0), sealed: Index(0), damaged }, None));
+            return Ok((
+                Self { cluster: Arc::default(), applied: Position::default(), sealed: Index(0), damaged },
+                None,
+            ));
         };
         let origin = Origin::new(stored.position, &stored.conf)?;
         let (cluster, index) = (Arc::new(Cluster::decode(&stored.state)?), stored.position.index);
-        Ok((Self { cluster, applied: index, sealed: index, damaged }, Some(origin)))
+        Ok((Self { cluster, applied: stored.position, sealed: index, damaged }, Some(origin)))
     }
 
     /// The state as restored or last applied.
@@ -47,10 +48,8 @@ impl MetadataMachine {
     pub(super) fn apply(&mut self, position: Position, payload: &Bytes) -> Result<Applied, MachineError> {
         let mut cluster = Cluster::clone(&self.cluster);
         let outcome = cluster.apply(position.index, payload)?;
-        self.applied = position.index;
+        self.applied = position;
         self.cluster = Arc::new(cluster);
-        let due = position.index.0 - self.sealed.0 >= limits::METADATA_ENTRIES_PER_SNAPSHOT;
-        let seal = due.then(|| Arc::new(SealWork::Metadata { position, cluster: Arc::clone(&self.cluster) }));
         match &outcome {
             cluster::Applied::Refused { why } => tracing::info!(%why, "a command of the metadata group was refused"),
             cluster::Applied::Formed { cluster } => {
@@ -81,6 +80,6 @@ impl MetadataMachine {
             cluster::Applied::AccessChanged => tracing::info!("tokens or limits of tenants were changed"),
             cluster::Applied::Nothing => {}
         }
-        Ok(Applied::Cluster { cluster: Arc::clone(&self.cluster), outcome, seal })
+        Ok(Applied::Cluster { cluster: Arc::clone(&self.cluster), outcome })
     }
 }

@@ -21,7 +21,8 @@ use millpond::cluster::{self, Cluster};
 use millpond::entry::{MembersError, Position};
 use millpond::id::{Index, Offset, ShardId, Term};
 use millpond::query::View;
-use millpond::shard::{self, Command, Shard, ShardError, Taken, Verdict};
+use millpond::shard::lifecycle::{ReplicaProgress, SegmentStatus};
+use millpond::shard::{self, Command, SealJob, Shard, ShardError, Taken, Verdict};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentError};
 use millpond::storage::snapshot::SnapshotError;
@@ -81,16 +82,14 @@ impl MachineError {
 pub enum Applied {
     /// A batch: one verdict per part.
     Verdicts(Vec<Verdict>),
-    /// Something is to be written as a segment, a snapshot, or both.
-    Seal(Arc<SealWork>),
+    /// The head was cut, and must be written as a segment and a snapshot.
+    Seal(Arc<SealJob>),
     /// An entry of the metadata group: the cluster is another, or has at least seen one more.
     Cluster {
         /// It.
         cluster: Arc<Cluster>,
         /// What became of the command.
         outcome: cluster::Applied,
-        /// A snapshot is due.
-        seal: Option<Arc<SealWork>>,
     },
     /// Nothing changed.
     Nothing,
@@ -140,16 +139,34 @@ impl Machine {
     pub fn applied(&self) -> Index {
         match self {
             Self::Shard(machine) => machine.shard.applied(),
-            Self::Metadata(machine) => machine.applied,
+            Self::Metadata(machine) => machine.applied.index,
         }
     }
 
-    /// Its term.
-    pub fn applied_term(&self) -> Term {
-        match self {
-            Self::Shard(machine) => machine.shard.applied_term(),
-            Self::Metadata(_) => Term(0),
+    /// Returns the state that the lifecycle bases its decisions on. `term` is the replica's current Raft term.
+    pub fn progress(&self, is_leader: bool, term: Term) -> ReplicaProgress {
+        let common =
+            ReplicaProgress { is_leader, applied: self.applied(), sealed: self.sealed(), ..Default::default() };
+        let Self::Shard(ShardMachine { shard, .. }) = self else { return common };
+        ReplicaProgress {
+            applied_current_term: shard.applied_term() == term,
+            first_offset: shard.first_offset(),
+            next_offset: shard.next_offset(),
+            shard_time: shard.shard_time(),
+            unsealed_bytes: shard.unsealed().raw,
+            unsealed_since: shard.unsealed_since(),
+            ..common
         }
+    }
+
+    /// Returns the registered segments in offset order.
+    pub fn segment_statuses(&self) -> Vec<SegmentStatus> {
+        let Self::Shard(machine) = self else { return Vec::new() };
+        let status = |segment: &Arc<Segment>| {
+            let meta = *segment.meta();
+            SegmentStatus { meta, readable: !segment.is_lost() && !machine.unreadable.contains(&meta.from) }
+        };
+        machine.segments.iter().map(status).collect()
     }
 
     /// Everything through it is in registered segments and in a snapshot.
@@ -256,7 +273,7 @@ impl Machine {
         match self {
             Self::Shard(machine) => Ok(match machine.shard.apply(index, term, payload)? {
                 shard::Applied::Batch(verdicts) => Applied::Verdicts(verdicts),
-                shard::Applied::Seal(job) => Applied::Seal(Arc::new(SealWork::Shard(job))),
+                shard::Applied::Seal(job) => Applied::Seal(job),
                 shard::Applied::Dropped | shard::Applied::Nothing => Applied::Nothing,
                 shard::Applied::Malformed => Applied::Verdicts(Vec::new()),
             }),

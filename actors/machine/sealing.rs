@@ -2,14 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use millpond::cluster::Cluster;
 use millpond::entry::{Members, Position, SegmentMeta};
 use millpond::id::{Index, Offset, ShardId};
-use millpond::limits;
-use millpond::shard::{Command, SealJob, SealedBlock};
+use millpond::shard::{SealJob, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 use millpond::storage::snapshot::{self, StoredMetadata};
@@ -37,14 +34,6 @@ impl SealWork {
         match self {
             Self::Shard(job) => job.position().index,
             Self::Metadata { position, .. } => position.index,
-        }
-    }
-
-    /// The last entry that every replica had when the seal was proposed.
-    pub fn hold(&self) -> Index {
-        match self {
-            Self::Shard(job) => job.hold(),
-            Self::Metadata { position, .. } => Index(position.index.0.saturating_sub(limits::METADATA_ENTRIES_KEPT)),
         }
     }
 
@@ -154,19 +143,10 @@ impl Written {
 }
 
 impl Machine {
-    /// The command that seals the head, and has older segments merged; `None` where there is nothing to do.
-    pub fn seal_command(&self, hold: Index, merge: Option<(Offset, Offset)>, now: i64) -> Option<Bytes> {
-        let Self::Shard(machine) = self else { return None };
-        let due = machine.shard.applied() > machine.sealed || merge.is_some();
-        due.then(|| self.stamp(Command::encode_merging_seal(hold, merge), now))
-    }
-
-    /// Whether the head is so old that it is sealed although small. `now` in nanoseconds.
-    pub fn is_due(&self, now: i64, age_max: Duration) -> bool {
-        let Self::Shard(machine) = self else { return false };
-        let now = u64::try_from(now / 1_000_000).unwrap_or(0);
-        let age = machine.shard.unsealed_since().map_or(0, |since| now.saturating_sub(since));
-        u128::from(age) > age_max.as_millis()
+    /// Returns the metadata group's current state as a snapshot job, or `None` for a shard.
+    pub fn capture_metadata(&self) -> Option<SealWork> {
+        let Self::Metadata(machine) = self else { return None };
+        Some(SealWork::Metadata { position: machine.applied, cluster: Arc::clone(machine.cluster()) })
     }
 
     /// Every registered segment and the one just written, and those whose files may go once a snapshot says so, as what they

@@ -44,8 +44,8 @@ impl Replica {
     fn follow(&mut self, log: &[Bytes]) {
         let applied = usize::try_from(self.machine.applied().0).unwrap();
         for (index, payload) in (1..).zip(log).skip(applied) {
-            if let Applied::Seal(work) = self.machine.apply(Index(index), Term(1), payload).unwrap() {
-                self.seals.push_back(work);
+            if let Applied::Seal(job) = self.machine.apply(Index(index), Term(1), payload).unwrap() {
+                self.seals.push_back(Arc::new(SealWork::Shard(job)));
             }
         }
     }
@@ -77,6 +77,17 @@ impl Replica {
         self.machine = Machine::restore(&self.disk, SHARD).unwrap().0;
         self.seals.clear();
         self.follow(log);
+    }
+
+    /// Returns the drop command that this replica would propose as leader.
+    fn drop_command(&self, policy: &Policy, now: i64) -> Option<Bytes> {
+        let below =
+            self.machine.progress(true, Term(1)).expired_below(policy, &self.machine.segment_statuses(), now)?;
+        Some(self.machine.stamp(Command::encode_drop(below), now))
+    }
+
+    fn needs_seal_to_delete(&self) -> bool {
+        self.machine.progress(true, Term(1)).needs_seal_to_delete(&self.machine.segment_statuses())
     }
 
     /// The offsets that a query finds.
@@ -117,21 +128,21 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
     let (mut prompt, mut late, mut restarted) = (Replica::new(1), Replica::new(2), Replica::new(3));
     let mut log = vec![batch(1, 1), seal(), batch(2, 30), seal()];
     prompt.follow(&log);
-    assert_eq!(prompt.machine.drop_command(&retention, 60 * SECOND), None, "nothing is registered yet");
+    assert_eq!(prompt.drop_command(&retention, 60 * SECOND), None, "nothing is registered yet");
     prompt.carry_out_seals();
     let longer = Policy { age: Some(Duration::from_secs(40)), ..Policy::default() };
-    assert_eq!(prompt.machine.drop_command(&longer, 35 * SECOND), None);
+    assert_eq!(prompt.drop_command(&longer, 35 * SECOND), None);
     restarted.follow(&log);
     restarted.carry_out_seals();
-    log.push(prompt.machine.drop_command(&retention, 35 * SECOND).unwrap());
+    log.push(prompt.drop_command(&retention, 35 * SECOND).unwrap());
     prompt.follow(&log);
-    assert!(prompt.machine.waits_for_a_seal_to_let_go() && prompt.segments().len() == 2);
+    assert!(prompt.needs_seal_to_delete() && prompt.segments().len() == 2);
     log.push(batch(3, 40));
     restarted.restart(&log);
     for replica in [&mut prompt, &mut late, &mut restarted] {
         replica.follow(&log);
         assert_eq!((replica.machine.first_offset(), replica.found()), (Offset(1), vec![1, 2]));
-        assert!(!replica.machine.waits_for_a_seal_to_let_go(), "the record that came will bring one");
+        assert!(!replica.needs_seal_to_delete(), "the record that came will bring one");
     }
     log.push(seal());
     for replica in [&mut prompt, &mut late, &mut restarted] {
@@ -251,7 +262,9 @@ fn a_replica_with_a_damaged_segment_seals_all_the_same_and_keeps_what_is_whole()
 
     let sizes = merging::Sizes { first: 4, full: 8, segments: 99 };
     let policy = merging::Policy::new(sizes, None, None);
-    let next = |machine: &Machine| machine.merge_next(&policy, false);
+    let next = |machine: &Machine| {
+        machine.progress(true, Term(1)).next_compaction(&policy, &machine.segment_statuses(), false)
+    };
     assert_eq!(next(&replica.machine), Some((Offset(0), Offset(1))));
     replica.machine.cannot_merge(Offset(1));
     assert_eq!(next(&replica.machine), Some((Offset(2), Offset(3))), "the others go on");

@@ -4,4 +4,4 @@
 pub mod append;
 mod replica;
 
-pub use self::replica::{ReadRefusal, ReplicaMessage, Stage};
+pub use self::replica::{ReadRefusal, ReplicaMessage};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use millpond::entry::{Entry, Position, Recovered};
 use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId};
 use millpond::query::View;
+use millpond::shard::lifecycle::SealStage;
 use millpond::storage::copy::Arrived;
 use millpond::storage::segment::Segment;
 use millpond::transfer::wire::Refusal;
@@ -78,7 +79,7 @@ pub enum ReplicaMessage {
         let_go: bool,
     },
     /// A worker was started, again or for the first time: give it the oldest seal, if it is at its stage.
-    WorkerStarted(Stage),
+    WorkerStarted(SealStage),
     /// Try the oldest seal again.
     RetrySeal,
     /// Work for this life panicked on a worker thread; named, for the tree.
@@ -128,17 +129,6 @@ pub enum ReplicaMessage {
     Repaired(Vec<Arc<Segment>>),
     /// The scrubber put a whole snapshot in the place of a damaged one, or a newer one beside it.
     SnapshotRepaired,
-}
-
-/// Who acts on a seal next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// The sealer writes the segment.
-    Segment,
-    /// The sealer merges older segments.
-    Merge,
-    /// The snapshotter writes the snapshot.
-    Snapshot,
 }
 
 /// Why a read was not served.

@@ -13,12 +13,13 @@ use std::sync::{Arc, OnceLock};
 use millpond::class::Class;
 use millpond::entry::SegmentMeta;
 use millpond::id::{Index, NodeId, Offset, ShardId};
+use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
 use crate::env::Lane;
 use crate::machine::{self, MachineError, SealWork, Written};
-use crate::messages::{ReplicaMessage, Stage};
+use crate::messages::ReplicaMessage;
 use crate::shards::copies::blocks::{self, Fetched};
 use crate::shards::scrubber::{ScrubberMessage, Suspect};
 use crate::site::Site;
@@ -93,8 +94,8 @@ impl Actor for Sealer {
         arguments: SealerArguments,
     ) -> Result<SealerArguments, ActorError> {
         // A replica that is not there yet gives its work out when it has some.
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(Stage::Segment));
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(Stage::Merge));
+        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
+        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
         Ok(arguments)
     }
 

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use millpond::entry::{Members, SegmentMeta};
 use millpond::id::{Offset, ShardId};
 use millpond::limits;
+use millpond::shard::lifecycle::SealStage;
 use millpond::storage::disk::Disk;
 use millpond::storage::{segment, snapshot};
 use tokio::task::JoinHandle;
 
 use crate::env::{Env, Lane};
 use crate::machine::{MachineError, SealWork};
-use crate::messages::{ReplicaMessage, Stage};
+use crate::messages::ReplicaMessage;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, Own};
 
@@ -121,7 +122,7 @@ impl Actor for Snapshotter {
         arguments: SnapshotterArguments,
     ) -> Result<SnapshotterState, ActorError> {
         // A replica that is not there yet gives its work out when it has some.
-        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(Stage::Snapshot));
+        let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
         Ok(SnapshotterState { arguments, retry: None })
     }
 

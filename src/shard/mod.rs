@@ -10,6 +10,7 @@ mod error;
 mod fetched;
 mod head;
 mod keys;
+pub mod lifecycle;
 mod merge;
 mod seal;
 mod streams;

@@ -7,6 +7,7 @@ use millpond::class::Class;
 use millpond::consensus::{Committed, Effect, Event, PeerState, PeerStatus, ReadLoss, Refusal};
 use millpond::entry::EntryKind;
 use millpond::id::{Index, Offset, ReplicaId};
+use millpond::shard::lifecycle::Event as LifecycleEvent;
 use millpond::storage::wal::LogOp;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -66,9 +67,9 @@ impl ReplicaState {
                     | Refusal::RemovesLeader
                     | Refusal::Unfit { .. } => AppendOutcome::Busy,
                 };
-                self.end_proposal(ticket, outcome);
+                self.end_proposal(ticket, outcome)?;
             }
-            Effect::Abandoned { ticket } => self.end_proposal(ticket, AppendOutcome::Unknown),
+            Effect::Abandoned { ticket } => self.end_proposal(ticket, AppendOutcome::Unknown)?,
             Effect::ReadReady { ticket, index } => {
                 if let Some(reply) = self.reads.remove(&ticket) {
                     self.ripening.entry(index).or_default().push(reply);
@@ -114,11 +115,12 @@ impl ReplicaState {
     }
 
     /// A proposal of this leader is not coming to be, or nobody knows.
-    fn end_proposal(&mut self, ticket: u64, outcome: AppendOutcome) {
-        self.forget_proposed_seal(ticket);
+    fn end_proposal(&mut self, ticket: u64, outcome: AppendOutcome) -> Result<(), ActorError> {
+        self.step_lifecycle(LifecycleEvent::ProposalFailed { ticket })?;
         if let Some((reply, _)) = self.proposals.remove(&ticket) {
             reply.send(outcome);
         }
+        Ok(())
     }
 
     pub(super) fn persist(&mut self, number: u64, op: LogOp) -> Result<(), ActorError> {
@@ -163,21 +165,13 @@ impl ReplicaState {
                     reply.send(AppendOutcome::Applied(verdicts));
                 }
             }
-            Applied::Seal(job) => {
-                self.seal_proposed = None;
-                self.seals.push_back(super::sealing::Seal::new(job));
-                self.carry_on_sealing();
-            }
-            Applied::Cluster { cluster, outcome, seal } => {
+            Applied::Seal(job) => self.seal_applied(job)?,
+            Applied::Cluster { cluster, outcome } => {
                 self.arguments.board.cluster_is(cluster);
                 if let Some((reply, _)) = waiting {
                     reply.send(AppendOutcome::Governed(outcome.into()));
                 }
-                // One snapshot at a time: the next is due again with the entry after.
-                if let Some(work) = seal.filter(|_| self.seals.is_empty()) {
-                    self.seals.push_back(super::sealing::Seal::new(work));
-                    self.carry_on_sealing();
-                }
+                self.step_lifecycle(LifecycleEvent::MetadataApplied)?;
             }
             Applied::Nothing => {}
         }

@@ -6,11 +6,13 @@
 use millpond::entry::Position;
 use millpond::id::{NodeId, ReplicaId};
 use millpond::limits;
+use millpond::shard::lifecycle::Event;
 use millpond::storage::copy::Arrived;
 
 use super::ReplicaState;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage};
+use crate::supervision::ActorError;
 
 /// A snapshot that this replica needs.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +35,7 @@ impl ReplicaState {
 
     /// Asks for the copy as soon as nobody works in the folder.
     pub(super) fn begin_copy(&mut self) {
-        if self.is_sealing() {
+        if self.lifecycle.is_worker_busy() {
             return;
         }
         let Some(copying) = self.copying.as_mut().filter(|copying| !copying.begun) else { return };
@@ -54,8 +56,8 @@ impl ReplicaState {
     }
 
     /// The fetcher is done.
-    pub(super) fn copied(&mut self, outcome: Result<Arrived, String>) {
-        let Some(copying) = self.copying.filter(|copying| copying.begun) else { return };
+    pub(super) fn copied(&mut self, outcome: Result<Arrived, String>) -> Result<(), ActorError> {
+        let Some(copying) = self.copying.filter(|copying| copying.begun) else { return Ok(()) };
         let needed = |position| self.core.as_ref().is_some_and(|core| core.install_hard_state(position).is_some());
         match outcome {
             Ok(arrived) if needed(arrived.position) => {
@@ -64,14 +66,14 @@ impl ReplicaState {
                     index = arrived.position.index.0, "snapshot installed"
                 );
                 self.myself.renew("it begins anew from a snapshot that was copied");
-                return;
+                return Ok(());
             }
             Ok(_) => {
                 // What was offered meanwhile may be needed still.
                 self.copying = None;
                 self.retry_copy(copying.leader, copying.position);
                 if self.copying.is_some() {
-                    return;
+                    return Ok(());
                 }
             }
             Err(why) => {
@@ -82,7 +84,7 @@ impl ReplicaState {
             }
         }
         self.copying = None;
-        self.carry_on_sealing();
+        self.step_lifecycle(Event::Resumed)
     }
 
     /// Asks once more, if it is still needed; of whoever leads by now.

@@ -7,7 +7,6 @@
 
 mod carry_out;
 mod copying;
-mod retaining;
 mod sealing;
 mod steering;
 
@@ -19,12 +18,13 @@ use bytes::Bytes;
 use millpond::consensus::{Effect, Event, Message, PeerStatus};
 use millpond::consensus::{Replica as Core, ReplicaOptions, Role, hard_state_behind};
 use millpond::entry::{Members, Recovered};
-use millpond::id::{Incarnation, Index, NodeId, Offset, ReplicaId, ShardId};
+use millpond::id::{Incarnation, Index, NodeId, ReplicaId, ShardId};
 use millpond::limits;
 use millpond::merging;
 use millpond::query::View;
 use millpond::retention::Policy;
 use millpond::shard::Command;
+use millpond::shard::lifecycle::{Event as LifecycleEvent, Lifecycle, LifecycleOptions};
 use millpond::storage::wal::LogOp;
 use ractor::RpcReplyPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -88,6 +88,25 @@ pub struct ReplicaArguments {
     pub transfers: Transfers,
 }
 
+impl ReplicaArguments {
+    /// Returns the clock that shard time follows, in nanoseconds since the Unix epoch.
+    fn now(&self) -> i64 {
+        self.board.sober(self.env.clock.now())
+    }
+
+    fn lifecycle_options(&self) -> LifecycleOptions {
+        let (idle_after, idle_bytes_min) = self.env.knobs.head_rest;
+        LifecycleOptions {
+            has_records: self.group.shard != ShardId::METADATA,
+            head_age_max: self.head_age_max,
+            idle_after,
+            idle_bytes_min,
+            retention: Arc::clone(&self.retention),
+            compaction: self.merging,
+        }
+    }
+}
+
 /// The state of a replica.
 pub struct ReplicaState {
     myself: Own<ReplicaMessage>,
@@ -109,22 +128,18 @@ pub struct ReplicaState {
     reads: BTreeMap<u64, RpcReplyPort<Result<View, ReadRefusal>>>,
     /// Confirmed reads that wait until their index is applied.
     ripening: BTreeMap<Index, Vec<RpcReplyPort<Result<View, ReadRefusal>>>>,
-    seals: VecDeque<sealing::Seal>,
+    lifecycle: Lifecycle,
+    /// One entry for each pending seal of `lifecycle`, in the same order.
+    seals: VecDeque<sealing::SealData>,
     /// A snapshot that is needed, because the leader's log does not reach back far enough.
     copying: Option<copying::Copying>,
-    /// A `Seal` of this leader is proposed and not yet applied.
-    seal_proposed: Option<u64>,
-    /// Held while a seal of this leader has segments merged.
-    merging: Option<OwnedSemaphorePermit>,
-    /// Before that no other merge is proposed: one has failed.
-    merge_after: Option<Instant>,
-    /// The end of the head, and since when it has been there.
-    rest: (Offset, Instant),
+    /// Held while a seal of this leader compacts segments.
+    compaction_slot: Option<OwnedSemaphorePermit>,
+    started: Instant,
     /// Bytes of entries given to the log-writer and not known to be durable, by the number of the write.
     unpersisted: BTreeMap<u64, u64>,
     /// Holds back what is sent to this shard while sealing is behind.
     pace: Pace,
-    let_go: bool,
 }
 
 impl Actor for ReplicaActor {
@@ -139,6 +154,7 @@ impl Actor for ReplicaActor {
     ) -> Result<ReplicaState, ActorError> {
         let mut state = ReplicaState {
             myself: myself.clone(),
+            lifecycle: Lifecycle::new(arguments.lifecycle_options()),
             arguments,
             homes: BTreeMap::new(),
             heard: BTreeMap::new(),
@@ -153,13 +169,10 @@ impl Actor for ReplicaActor {
             ripening: BTreeMap::new(),
             seals: VecDeque::new(),
             copying: None,
-            seal_proposed: None,
-            merging: None,
-            merge_after: None,
-            rest: (Offset(0), Instant::now()),
+            compaction_slot: None,
+            started: Instant::now(),
             unpersisted: BTreeMap::new(),
             pace: Pace::default(),
-            let_go: false,
         };
         state.look_for_homes();
         state.publish();
@@ -204,25 +217,15 @@ impl ReplicaState {
             ReplicaMessage::Append { payload, reply } => self.append(payload, reply),
             ReplicaMessage::Held { payload, reply } => self.propose(payload, reply),
             ReplicaMessage::Read { linearizable, reply } => self.read(linearizable, reply),
-            ReplicaMessage::Seal { let_go } => self.propose_seal(let_go),
-            ReplicaMessage::WorkerStarted(stage) => {
-                self.worker_started(stage);
-                Ok(())
+            ReplicaMessage::Seal { let_go } => {
+                self.step_lifecycle(LifecycleEvent::SealRequested { force_trim: let_go })
             }
-            ReplicaMessage::RetrySeal => {
-                self.retry_seal();
-                Ok(())
-            }
+            ReplicaMessage::WorkerStarted(stage) => self.step_lifecycle(LifecycleEvent::WorkerStarted(stage)),
+            ReplicaMessage::RetrySeal => self.step_lifecycle(LifecycleEvent::RetryDue),
             ReplicaMessage::SegmentWritten { through, outcome } => self.segment_written(through, outcome),
-            ReplicaMessage::Merged { through, merged } => {
-                self.merged(through, merged);
-                Ok(())
-            }
+            ReplicaMessage::Merged { through, merged } => self.compaction_ended(through, merged),
             ReplicaMessage::SnapshotWritten { through, outcome } => self.snapshot_written(through, outcome),
-            ReplicaMessage::Copied(outcome) => {
-                self.copied(outcome);
-                Ok(())
-            }
+            ReplicaMessage::Copied(outcome) => self.copied(outcome),
             ReplicaMessage::RetryCopy { leader, position } => {
                 self.retry_copy(leader, position);
                 Ok(())
@@ -370,9 +373,10 @@ impl ReplicaState {
     }
 
     fn tick(&mut self) -> Result<(), ActorError> {
-        self.seal_by_time()?;
-        self.retain()?;
-        self.forget_keys()?;
+        let tick = self.ticks;
+        self.step_lifecycle(LifecycleEvent::SealCheck { tick })?;
+        self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
+        self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;
         if self.arguments.group.leads_first && self.core.as_ref().is_some_and(is_untouched) {
             // The others may not run yet and then do not hear it: asked again with the next tick.
             self.advance(Event::Campaign)?;
@@ -438,7 +442,7 @@ impl ReplicaState {
         if self.ingests() {
             self.arguments.transfers.stores();
         }
-        let payload = machine.stamp(payload, self.now());
+        let payload = machine.stamp(payload, self.arguments.now());
         let ticket = self.ticket();
         self.proposals.insert(ticket, (reply, Instant::now()));
         self.advance(Event::Propose { ticket, payload })
@@ -468,11 +472,6 @@ impl ReplicaState {
         let ticket = self.ticket();
         self.reads.insert(ticket, reply);
         self.advance(Event::Read { ticket })
-    }
-
-    /// The clock that shard time follows, in nanoseconds since the Unix epoch.
-    fn now(&self) -> i64 {
-        self.arguments.board.sober(self.arguments.env.clock.now())
     }
 
     fn is_behind(&self) -> bool {

@@ -1,0 +1,556 @@
+//! The segment lifecycle of one replica: a pure state machine that decides when to seal, compact, trim the Raft log and drop
+//! expired segments. The replica actor feeds it [`Event`]s and carries out its [`Effect`]s in order.
+//!
+//! The leader proposes a seal, and every replica cuts its head when it applies that entry. Applied seals are then processed one at
+//! a time, in log order:
+//!
+//! ```text
+//! Segment ──► Compaction (only if the seal requests one) ──► Snapshot ──► register the segment, trim the Raft log
+//! ```
+//!
+//! Records leave the head and the Raft log only after the snapshot that lists their segment is durable. The metadata group has no
+//! records, so its seals start at the snapshot stage.
+//!
+//! Compaction never blocks sealing. A node runs one compaction at a time for the shards that it leads, and postpones it under
+//! memory pressure. A replica that cannot compact, because of a damaged segment or a full disk, still seals and keeps the inputs.
+//!
+//! For retention, the leader proposes the first offset to keep, and every replica hides the records below it. The files are deleted
+//! once the next seal writes a snapshot without them. The command is idempotent, so pending proposals are not tracked. Old
+//! idempotency keys are evicted the same way if they exceed their memory limit.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::class::Class;
+use crate::entry::SegmentMeta;
+use crate::id::{Index, Level, Offset};
+use crate::{limits, merging, retention};
+
+/// Settings that are fixed while a replica runs.
+#[derive(Clone, Debug)]
+pub struct LifecycleOptions {
+    /// False for the metadata group, which has snapshots but no segments.
+    pub has_records: bool,
+    /// A head older than this is sealed regardless of its size, so that a quiet shard does not keep its Raft log forever.
+    pub head_age_max: Duration,
+    /// A head is idle after this long without a new record.
+    pub idle_after: Duration,
+    /// An idle head with at least this many raw bytes is sealed.
+    pub idle_bytes_min: u64,
+    pub retention: Arc<retention::Policy>,
+    pub compaction: merging::Policy,
+}
+
+/// Read-only access to the replica and its node. It is a trait so that costly values are computed only if a decision needs them.
+pub trait LifecycleContext {
+    /// Returns the monotonic time since the replica started.
+    fn uptime(&self) -> Duration;
+    /// Returns the wall-clock time, in nanoseconds since the Unix epoch.
+    fn wall_clock(&self) -> i64;
+    /// Returns `None` until the snapshot and the Raft log are loaded.
+    fn progress(&self) -> Option<ReplicaProgress>;
+    /// Returns the lowest match index of the responsive followers, if there are any.
+    fn slowest_follower(&self) -> Option<Index>;
+    /// Returns the registered segments in offset order, including expired ones that the newest snapshot still lists.
+    fn segments(&self) -> Vec<SegmentStatus>;
+    /// Returns true if every node with a replica of the shard has disk space for a compaction.
+    fn has_disk_space(&self) -> bool;
+    /// Returns true if the heads on any of those nodes are short of memory.
+    fn has_memory_pressure(&self) -> bool;
+    /// Returns true if the replica is fetching a snapshot or waiting to fetch one.
+    fn needs_snapshot_transfer(&self) -> bool;
+    /// Returns how many idempotency keys to keep, or `None` if they are within their memory limit.
+    fn keys_to_keep(&self) -> Option<u64>;
+    fn cluster_version(&self) -> Level;
+}
+
+/// A replica's role and how much it has applied and sealed. The record fields are zero for the metadata group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaProgress {
+    pub is_leader: bool,
+    /// True once an entry of the current term is applied. Until then, a leader may not know what its predecessor compacted.
+    pub applied_current_term: bool,
+    pub applied: Index,
+    /// The last entry covered by a durable snapshot.
+    pub sealed: Index,
+    /// The lowest offset that retention has not dropped.
+    pub first_offset: Offset,
+    pub next_offset: Offset,
+    /// Milliseconds since the Unix epoch.
+    pub shard_time: u64,
+    /// Raw bytes of the records that no seal has cut yet.
+    pub unsealed_bytes: u64,
+    /// The shard time of the oldest of those records.
+    pub unsealed_since: Option<u64>,
+}
+
+/// A registered segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentStatus {
+    pub meta: SegmentMeta,
+    /// False if the file is missing or damaged. Compaction skips the segment until it is repaired.
+    pub readable: bool,
+}
+
+/// The step that an applied seal performs next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SealStage {
+    /// The sealer writes the head as a segment.
+    Segment,
+    /// The sealer compacts older segments into one.
+    Compaction,
+    /// The snapshotter writes the snapshot.
+    Snapshot,
+}
+
+/// How the compaction stage of a seal ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompactionOutcome {
+    Compacted,
+    /// The input segment that contains this offset is damaged.
+    Damaged(Offset),
+    /// It failed for another reason, such as a full disk.
+    Failed,
+}
+
+/// An input to [`Lifecycle::step`]. `through` identifies a seal by the index of its entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The periodic check of whether the head should be sealed. `tick` counts the replica's ticks.
+    SealCheck {
+        tick: u64,
+    },
+    /// The periodic check for expired segments.
+    RetentionCheck {
+        tick: u64,
+    },
+    /// The periodic check of the idempotency keys' memory.
+    KeyCheck {
+        tick: u64,
+    },
+    /// The node requests a seal. With `force_trim` the WAL is full, so the next trim does not wait for slow followers.
+    SealRequested {
+        force_trim: bool,
+    },
+    /// The response to [`Effect::AcquireCompactionSlot`].
+    CompactionSlot {
+        range: (Offset, Offset),
+        acquired: bool,
+    },
+    /// The response to [`Effect::ProposeSeal`].
+    SealProposed {
+        ticket: u64,
+    },
+    /// A proposal of any kind was refused or abandoned.
+    ProposalFailed {
+        ticket: u64,
+    },
+    /// A seal entry was applied. `hold` is the last entry that all responsive replicas had when it was proposed.
+    SealApplied {
+        through: Index,
+        hold: Index,
+        compacts: bool,
+    },
+    /// An entry of the metadata group was applied.
+    MetadataApplied,
+    /// The oldest seal may be sent to a worker: a snapshot transfer ended, or this is the response to [`Effect::Resume`].
+    Resumed,
+    /// The worker for [`Effect::Dispatch`] is not running. It sends [`Event::WorkerStarted`] when it starts.
+    DispatchFailed,
+    /// The worker for this stage started or restarted, and has no job.
+    WorkerStarted(SealStage),
+    /// The delay of [`Effect::RetryLater`] has passed.
+    RetryDue,
+    /// The segment is durable. `compact` is true if the seal requests a compaction and its inputs are available.
+    SegmentWritten {
+        through: Index,
+        compact: bool,
+    },
+    CompactionEnded {
+        through: Index,
+        outcome: CompactionOutcome,
+    },
+    /// The snapshot is durable.
+    SnapshotWritten {
+        through: Index,
+    },
+    /// Writing the segment or the snapshot failed.
+    WriteFailed {
+        through: Index,
+        stage: SealStage,
+        class: Class,
+        error: String,
+    },
+}
+
+/// An action for the replica actor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Try to take the node's compaction slot, and respond with [`Event::CompactionSlot`].
+    AcquireCompactionSlot {
+        range: (Offset, Offset),
+    },
+    ReleaseCompactionSlot,
+    /// Respond with [`Event::SealProposed`], then propose the seal.
+    ProposeSeal {
+        hold: Index,
+        compaction: Option<(Offset, Offset)>,
+    },
+    /// Propose to drop the records below this offset.
+    ProposeDrop {
+        below: Offset,
+    },
+    /// Propose to evict all but the newest `keep` idempotency keys.
+    ProposeKeyEviction {
+        keep: u64,
+    },
+    /// Queue the metadata group's current state as a seal.
+    CaptureMetadata,
+    /// Send the oldest seal to the worker for this stage.
+    Dispatch(SealStage),
+    /// Start a waiting snapshot transfer if no worker is busy, then respond with [`Event::Resumed`]. The dispatch is a separate
+    /// step because the Raft effects before this one can apply entries or request a transfer.
+    Resume,
+    /// Exclude the segment that contains this offset from compaction until it is repaired.
+    MarkUnreadable(Offset),
+    /// Serve the oldest seal's segments, remove its records from the head, and remove it from the queue.
+    Register {
+        through: Index,
+    },
+    /// Notify Raft that a snapshot through this entry is durable.
+    ReportSnapshot {
+        through: Index,
+    },
+    /// Remove Raft entries through this one from memory.
+    Evict {
+        through: Index,
+    },
+    /// Remove Raft entries through this one from the WAL, unless they are already removed.
+    Trim {
+        through: Index,
+    },
+    /// Publish the replica's status.
+    Publish,
+    /// Send [`Event::RetryDue`] after `delay`.
+    RetryLater {
+        through: Index,
+        delay: Duration,
+        error: String,
+    },
+    /// Stop the replica. After the restart it rebuilds its head from the Raft log.
+    Stop {
+        through: Index,
+        error: String,
+    },
+}
+
+/// A seal that is applied but not yet durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PendingSeal {
+    through: Index,
+    hold: Index,
+    compacts: bool,
+    stage: SealStage,
+    /// True while a worker has the current stage, so that it is not dispatched twice.
+    dispatched: bool,
+}
+
+/// The seal, compaction and retention state of one replica.
+#[derive(Clone, Debug)]
+pub struct Lifecycle {
+    options: LifecycleOptions,
+    /// In log order. Only the first one is being processed.
+    seals: VecDeque<PendingSeal>,
+    /// The ticket of this leader's seal that is proposed and not yet applied.
+    proposed: Option<u64>,
+    holds_compaction_slot: bool,
+    /// After a failed compaction, the uptime before which no other is proposed.
+    compact_after: Duration,
+    /// The end of the head, and the uptime at which the leader first saw it there.
+    last_growth: (Offset, Duration),
+    force_trim: bool,
+}
+
+impl Lifecycle {
+    pub fn new(options: LifecycleOptions) -> Self {
+        Self {
+            options,
+            seals: VecDeque::new(),
+            proposed: None,
+            holds_compaction_slot: false,
+            compact_after: Duration::ZERO,
+            last_growth: (Offset(0), Duration::ZERO),
+            force_trim: false,
+        }
+    }
+
+    /// Returns true if a worker is writing to the replica's directory.
+    pub fn is_worker_busy(&self) -> bool {
+        self.seals.front().is_some_and(|seal| seal.dispatched)
+    }
+
+    /// Returns true if the oldest seal is `through` and is at `stage`. Any other result from a worker is a duplicate.
+    pub fn awaits(&self, through: Index, stage: SealStage) -> bool {
+        self.seals.front().is_some_and(|seal| seal.through == through && seal.stage == stage)
+    }
+
+    /// Handles one event and returns the effects to carry out, in order.
+    pub fn step(&mut self, event: Event, context: &dyn LifecycleContext) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        let out = &mut effects;
+        match event {
+            Event::SealCheck { tick } => self.check_seal(tick, context, out),
+            Event::RetentionCheck { tick } => self.check_retention(tick, context, out),
+            Event::KeyCheck { tick } => out.extend(key_eviction(tick, context)),
+            Event::SealRequested { force_trim } => {
+                self.force_trim |= force_trim;
+                self.request_seal(context, out);
+            }
+            Event::CompactionSlot { range, acquired } => self.propose_seal(acquired.then_some(range), context, out),
+            Event::SealProposed { ticket } => self.proposed = Some(ticket),
+            Event::ProposalFailed { ticket } => self.proposed = self.proposed.filter(|proposed| *proposed != ticket),
+            Event::SealApplied { through, hold, compacts } => {
+                self.proposed = None;
+                self.enqueue(PendingSeal { through, hold, compacts, stage: SealStage::Segment, dispatched: false });
+                self.dispatch(context, out);
+            }
+            Event::MetadataApplied => self.check_metadata_snapshot(context, out),
+            Event::Resumed => self.dispatch(context, out),
+            Event::DispatchFailed => self.recall(None),
+            Event::WorkerStarted(stage) => {
+                self.recall(Some(stage));
+                out.push(Effect::Resume);
+            }
+            Event::RetryDue => {
+                self.recall(None);
+                out.push(Effect::Resume);
+            }
+            Event::SegmentWritten { through, compact } => self.segment_written(through, compact, out),
+            Event::CompactionEnded { through, outcome } => self.compaction_ended(through, outcome, context, out),
+            Event::SnapshotWritten { through } => self.snapshot_written(through, out),
+            Event::WriteFailed { through, stage, .. } if !self.awaits(through, stage) => {}
+            // Nothing has been released yet, so a write that hit a full disk can be repeated.
+            Event::WriteFailed { through, class, error, .. } if class == Class::Retry => {
+                out.push(Effect::RetryLater { through, delay: limits::SEAL_RETRY, error });
+            }
+            Event::WriteFailed { through, error, .. } => out.push(Effect::Stop { through, error }),
+        }
+        effects
+    }
+
+    fn is_sealing(&self) -> bool {
+        self.proposed.is_some() || !self.seals.is_empty()
+    }
+
+    /// Requests a seal if the head is old, if it is large and idle, or if it is small, grows slowly and a compaction is due.
+    fn check_seal(&mut self, tick: u64, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+        if !self.is_sealing() && std::mem::take(&mut self.holds_compaction_slot) {
+            out.push(Effect::ReleaseCompactionSlot);
+        }
+        let Some(progress) = leader_progress(context) else { return };
+        let (uptime, now) = (context.uptime(), milliseconds(context.wall_clock()));
+        if self.last_growth.0 != progress.next_offset {
+            self.last_growth = (progress.next_offset, uptime);
+        }
+        let age = progress.unsealed_since.map_or(0, |since| now.saturating_sub(since));
+        let older_than = |limit: Duration| u128::from(age) > limit.as_millis();
+        let idle = uptime.saturating_sub(self.last_growth.1) >= self.options.idle_after;
+        let large = progress.unsealed_bytes >= self.options.idle_bytes_min;
+        let slow = !large && (idle || older_than(self.options.idle_after));
+        let compacts = || tick.is_multiple_of(limits::MERGE_TICKS) && self.due_compaction(&progress, context).is_some();
+        if older_than(self.options.head_age_max) || idle && large || slow && compacts() {
+            self.request_seal(context, out);
+        }
+    }
+
+    /// Drops expired segments, but not during a compaction, whose output would bring their records back.
+    fn check_retention(&mut self, tick: u64, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+        let compacting = self.holds_compaction_slot || self.seals.iter().any(|seal| seal.compacts);
+        if !tick.is_multiple_of(limits::RETENTION_TICKS) || compacting {
+            return;
+        }
+        let Some(progress) = leader_progress(context) else { return };
+        let segments = context.segments();
+        if let Some(below) = progress.expired_below(&self.options.retention, &segments, context.wall_clock()) {
+            out.push(Effect::ProposeDrop { below });
+        } else if progress.needs_seal_to_delete(&segments) {
+            self.request_seal(context, out);
+        }
+    }
+
+    /// Returns the range that a seal proposed now should compact.
+    fn due_compaction(&self, progress: &ReplicaProgress, context: &dyn LifecycleContext) -> Option<(Offset, Offset)> {
+        if !progress.applied_current_term || context.uptime() < self.compact_after || !context.has_disk_space() {
+            return None;
+        }
+        progress.next_compaction(&self.options.compaction, &context.segments(), context.has_memory_pressure())
+    }
+
+    fn request_seal(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+        let Some(progress) = context.progress().filter(|_| !self.is_sealing()) else { return };
+        // A full WAL is waiting for this seal, so a compaction must not delay it.
+        let may_compact = progress.is_leader && !self.force_trim;
+        match may_compact.then(|| self.due_compaction(&progress, context)).flatten() {
+            Some(range) => out.push(Effect::AcquireCompactionSlot { range }),
+            None => self.propose_seal(None, context, out),
+        }
+    }
+
+    /// Trims entries that are already sealed and that no follower needs, then proposes a seal if there is anything to do.
+    fn propose_seal(
+        &mut self,
+        compaction: Option<(Offset, Offset)>,
+        context: &dyn LifecycleContext,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(ReplicaProgress { is_leader, applied, sealed, .. }) = context.progress() else { return };
+        assert!(sealed <= applied, "the snapshot at entry {sealed} is ahead of applied entry {applied}");
+        // Unresponsive followers do not hold back the log. They catch up through a snapshot transfer.
+        let hold = context.slowest_follower().unwrap_or(applied);
+        if is_leader || self.force_trim {
+            self.trim(sealed, hold, out);
+        }
+        if is_leader && self.options.has_records && (applied > sealed || compaction.is_some()) {
+            if self.holds_compaction_slot && compaction.is_none() {
+                out.push(Effect::ReleaseCompactionSlot);
+            }
+            self.holds_compaction_slot = compaction.is_some();
+            out.push(Effect::ProposeSeal { hold, compaction });
+        }
+    }
+
+    /// Starts a snapshot of the metadata group if one is due and none is in progress.
+    fn check_metadata_snapshot(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+        let Some(ReplicaProgress { applied: through, sealed, .. }) = context.progress() else { return };
+        if self.seals.is_empty() && through.0.saturating_sub(sealed.0) >= limits::METADATA_ENTRIES_PER_SNAPSHOT {
+            let hold = Index(through.0.saturating_sub(limits::METADATA_ENTRIES_KEPT));
+            self.enqueue(PendingSeal { through, hold, compacts: false, stage: SealStage::Snapshot, dispatched: false });
+            out.push(Effect::CaptureMetadata);
+            self.dispatch(context, out);
+        }
+    }
+
+    fn enqueue(&mut self, seal: PendingSeal) {
+        let in_order = self.seals.back().is_none_or(|last| last.through < seal.through);
+        assert!(in_order, "the seal at entry {} was applied out of log order", seal.through);
+        self.seals.push_back(seal);
+    }
+
+    /// Sends the oldest seal to its worker. It waits for a snapshot transfer, whose files the worker could overwrite.
+    fn dispatch(&mut self, context: &dyn LifecycleContext, out: &mut Vec<Effect>) {
+        let ready = |seal: &&mut PendingSeal| !seal.dispatched && !context.needs_snapshot_transfer();
+        if let Some(seal) = self.seals.front_mut().filter(ready) {
+            seal.dispatched = true;
+            out.push(Effect::Dispatch(seal.stage));
+        }
+    }
+
+    /// Marks the oldest seal as not dispatched. If `stage` is given, does so only if the seal is at that stage.
+    fn recall(&mut self, stage: Option<SealStage>) {
+        if let Some(seal) = self.seals.front_mut().filter(|seal| stage.is_none_or(|stage| stage == seal.stage)) {
+            seal.dispatched = false;
+        }
+    }
+
+    /// Moves the oldest seal from one stage to the next and returns it. Returns `None` for a duplicate result.
+    fn finish_stage(&mut self, through: Index, stage: SealStage, next: SealStage) -> Option<PendingSeal> {
+        let seal = self.seals.front_mut().filter(|seal| seal.through == through && seal.stage == stage)?;
+        (seal.stage, seal.dispatched) = (next, false);
+        Some(*seal)
+    }
+
+    fn segment_written(&mut self, through: Index, compact: bool, out: &mut Vec<Effect>) {
+        let next = if compact { SealStage::Compaction } else { SealStage::Snapshot };
+        let Some(seal) = self.finish_stage(through, SealStage::Segment, next) else { return };
+        assert!(seal.compacts || !compact, "the seal at entry {through} did not request a compaction");
+        if mutant!(TrimBeforeSnapshot) {
+            out.push(Effect::ReportSnapshot { through });
+            self.trim(through, seal.hold, out);
+        }
+        out.push(Effect::Resume);
+    }
+
+    fn compaction_ended(
+        &mut self,
+        through: Index,
+        outcome: CompactionOutcome,
+        context: &dyn LifecycleContext,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.finish_stage(through, SealStage::Compaction, SealStage::Snapshot).is_none() {
+            return;
+        }
+        match outcome {
+            CompactionOutcome::Compacted => {}
+            CompactionOutcome::Damaged(offset) => out.push(Effect::MarkUnreadable(offset)),
+            CompactionOutcome::Failed => self.compact_after = context.uptime() + limits::MERGE_RETRY,
+        }
+        out.push(Effect::Resume);
+    }
+
+    fn snapshot_written(&mut self, through: Index, out: &mut Vec<Effect>) {
+        let Some(seal) = self.seals.front().copied().filter(|seal| seal.through == through) else { return };
+        assert_eq!(seal.stage, SealStage::Snapshot, "the snapshot at entry {through} was written before its segments");
+        self.seals.pop_front();
+        out.extend([Effect::Register { through }, Effect::ReportSnapshot { through }]);
+        self.trim(through, seal.hold, out);
+        out.extend([Effect::Resume, Effect::Publish]);
+    }
+
+    /// Evicts all sealed entries from memory, and trims those that no follower needs from the WAL.
+    fn trim(&mut self, sealed: Index, hold: Index, out: &mut Vec<Effect>) {
+        let through = if std::mem::take(&mut self.force_trim) { sealed } else { sealed.min(hold) };
+        out.extend([Effect::Evict { through: sealed }, Effect::Trim { through }]);
+    }
+}
+
+impl ReplicaProgress {
+    /// Returns the first offset to keep, if any segments have expired. `now` is in nanoseconds since the Unix epoch.
+    pub fn expired_below(&self, policy: &retention::Policy, segments: &[SegmentStatus], now: i64) -> Option<Offset> {
+        if !policy.drops() {
+            return None;
+        }
+        let live = &segments[segments.partition_point(|segment| segment.meta.to < self.first_offset)..];
+        policy.first_to_stay(live.iter().map(|segment| &segment.meta), milliseconds(now).max(self.shard_time))
+    }
+
+    /// Returns true if dropped segments are still on disk and the head has no record that would trigger a seal.
+    pub fn needs_seal_to_delete(&self, segments: &[SegmentStatus]) -> bool {
+        segments.first().is_some_and(|oldest| oldest.meta.to < self.first_offset) && self.unsealed_since.is_none()
+    }
+
+    /// Returns the first and last offset of the segments to compact next. The range has no dropped or unreadable segment.
+    pub fn next_compaction(
+        &self,
+        policy: &merging::Policy,
+        segments: &[SegmentStatus],
+        busy: bool,
+    ) -> Option<(Offset, Offset)> {
+        segments.split(|segment| !segment.readable || segment.meta.from < self.first_offset).find_map(|run| {
+            let run: Vec<SegmentMeta> = run.iter().map(|segment| segment.meta).collect();
+            policy.next(&run, busy)
+        })
+    }
+}
+
+/// Evicts idempotency keys that exceed the leader's memory limit. This needs a cluster version at which every node knows the
+/// command: an older build would keep the keys and store different records.
+fn key_eviction(tick: u64, context: &dyn LifecycleContext) -> Option<Effect> {
+    if !tick.is_multiple_of(limits::RETENTION_TICKS) || leader_progress(context).is_none() {
+        return None;
+    }
+    let keep = context.keys_to_keep().filter(|_| context.cluster_version() >= Level::PARTS)?;
+    Some(Effect::ProposeKeyEviction { keep })
+}
+
+fn leader_progress(context: &dyn LifecycleContext) -> Option<ReplicaProgress> {
+    context.progress().filter(|progress| progress.is_leader)
+}
+
+fn milliseconds(nanoseconds: i64) -> u64 {
+    u64::try_from(nanoseconds / 1_000_000).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests;
