@@ -254,6 +254,14 @@ impl Machine {
         })
     }
 
+    /// Fails if applying the payload would stop a shard's replicas. Metadata commands are checked when they arrive from a peer.
+    pub fn check_proposal(&self, payload: &[u8]) -> Result<(), ShardError> {
+        match self {
+            Self::Shard(_) => Command::check_tag(payload),
+            Self::Metadata(_) => Ok(()),
+        }
+    }
+
     /// Writes shard time into a command before it is proposed: the leader's clock, in nanoseconds, never backwards.
     pub fn stamp(&self, payload: Bytes, now: i64) -> Bytes {
         match self {

@@ -156,6 +156,18 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
     }
 }
 
+#[test]
+fn a_payload_that_would_stop_the_replicas_cannot_be_proposed() {
+    // Tag 200 and its checksum, followed by a zero stamp and eight zero bytes.
+    let unknown = Bytes::from([&[0xB1, 200, 0, 0, 0xF3, 0x29, 0xE8, 0xC0][..], &[0; 16]].concat());
+    let mut machine = Replica::new(1).machine;
+    assert_eq!(machine.check_proposal(&unknown), Err(ShardError::UnknownCommand { tag: 200 }));
+    assert_eq!(machine.check_proposal(&batch(1, 1)), Ok(()));
+    let stamped = machine.stamp(unknown, SECOND);
+    assert_eq!(machine.apply(Index(1), Term(1), &stamped).unwrap_err().class(), Class::Fatal);
+    assert_eq!(machine.applied(), Index(0));
+}
+
 fn name(from: u64, to: u64) -> String {
     millpond::entry::segment_name(Offset(from), Offset(to))
 }

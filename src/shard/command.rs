@@ -45,6 +45,7 @@ const DROP: u8 = 3;
 const FORGET: u8 = 4;
 const BATCH_IN_PART: u8 = 5;
 const BATCH_WITH_BOUNDS: u8 = 6;
+const KINDS: [u8; 6] = [BATCH, SEAL, DROP, FORGET, BATCH_IN_PART, BATCH_WITH_BOUNDS];
 const HEAD: usize = 16;
 const SUB: usize = 32;
 const BOUND: usize = 4;
@@ -213,8 +214,19 @@ impl Command {
         all
     }
 
+    /// Fails if the payload is an intact command with an unknown tag. Such an entry stops every replica that applies it, so a leader
+    /// must check this before it proposes a payload. For a known tag, only the header is read.
+    pub fn check_tag(payload: &[u8]) -> Result<(), ShardError> {
+        let Some(head @ [MAGIC, tag, ..]) = payload.first_chunk::<HEAD>() else { return Ok(()) };
+        if KINDS.contains(tag) || u32::from_le_bytes(field(head, 4)) != checksum(payload) {
+            return Ok(());
+        }
+        Err(ShardError::UnknownCommand { tag: *tag })
+    }
+
     /// Reads a payload; the batches share its bytes. Their own content is not looked at.
     pub fn decode(payload: &Bytes) -> Result<Self, ShardError> {
+        Self::check_tag(payload)?;
         let malformed = |part| ShardError::Malformed { part };
         let head: &[u8; HEAD] = payload.first_chunk().ok_or(malformed("header"))?;
         if head[0] != MAGIC {

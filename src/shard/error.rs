@@ -14,6 +14,9 @@ pub enum ShardError {
         /// What does not fit.
         part: &'static str,
     },
+    /// An entry has a valid checksum and a command tag that this build does not know. Skipping it would make replicas diverge.
+    #[error("unknown shard command tag {tag}, probably written by a newer build; upgrade this node")]
+    UnknownCommand { tag: u8 },
     /// An entry came twice or below what was applied.
     #[error("{shard}: entry {index} of term {term} after entry {} of term {}", applied.index, applied.term)]
     OutOfOrder {
@@ -74,9 +77,11 @@ impl ShardError {
         match self {
             Self::Malformed { .. } => Class::Refuse,
             Self::Damaged { source, .. } => source.class(),
-            Self::OutOfOrder { .. } | Self::Snapshot { .. } | Self::Unreadable { .. } | Self::Unproven { .. } => {
-                Class::Fatal
-            }
+            Self::UnknownCommand { .. }
+            | Self::OutOfOrder { .. }
+            | Self::Snapshot { .. }
+            | Self::Unreadable { .. }
+            | Self::Unproven { .. } => Class::Fatal,
         }
     }
 }

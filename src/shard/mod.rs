@@ -206,11 +206,12 @@ impl Shard {
 
     /// Applies the entry. Entries come in order; those that are not commands of the shard may be left out.
     ///
-    /// Fails where the entry is not above what was applied; the state is then unchanged.
+    /// Fails, without changing the state, if the entry is out of order or its command tag is unknown. The replica must then stop.
     pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<Applied, ShardError> {
         if index <= self.applied.index || term < self.applied.term {
             return Err(ShardError::OutOfOrder { shard: self.id, applied: self.applied, index, term });
         }
+        Command::check_tag(payload)?;
         if mutant!(KeysForgottenByTerm) && term > self.applied.term {
             self.keys = Keys::default();
         }

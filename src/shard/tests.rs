@@ -8,6 +8,7 @@ use super::{Applied, Outcome, Proof, SealJob, SealedBlock, Shard, ShardError, Sh
 use crate::block::l0::Encoder;
 use crate::block::l1::L1;
 use crate::block::rows::Projection;
+use crate::class::Class;
 use crate::entry::SegmentMeta;
 use crate::id::{Index, Key, Offset, ShardId, Term};
 use crate::label::Labels;
@@ -249,6 +250,41 @@ fn a_malformed_entry_is_answered_and_changes_only_the_index() {
     assert_eq!(driven.store(&[sub(1, 0, Bytes::from_static(b"no batch"))]), [Outcome::Malformed]);
     assert!(matches!(driven.apply(Bytes::new()), Applied::Nothing));
     assert_eq!((driven.shard.applied(), driven.shard.next_offset(), driven.shard.keys()), (Index(3), Offset(0), 0));
+}
+
+/// Returns a command with any tag, an empty body and a valid checksum.
+fn tagged(tag: u8) -> Bytes {
+    let start = [0xB1, tag, 0, 0];
+    [&start[..], &crc32c::crc32c(&start).to_le_bytes(), &[0; 8]].concat().into()
+}
+
+#[test]
+fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
+    let mut driven = Driven::new();
+    driven.store(&[sub(1, 0, batch("a", &[5]))]);
+    for tag in [0, 7, 255] {
+        let payload = Command::stamp(tagged(tag), 99_999);
+        let error = driven.shard.apply(Index(2), Term(2), &payload).unwrap_err();
+        assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, Class::Fatal));
+        let message = error.to_string();
+        assert!(message.contains(&format!("tag {tag},")) && message.contains("upgrade this node"), "{message}");
+        assert_eq!((Command::check_tag(&payload), Command::decode(&payload)), (Err(error.clone()), Err(error)));
+        let shard = &driven.shard;
+        assert_eq!((shard.applied(), shard.applied_term()), (Index(1), Term(1)));
+        assert_eq!((shard.shard_time(), shard.keys()), (10_000, 1));
+    }
+}
+
+#[test]
+fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
+    let mut corrupt = tagged(7).to_vec();
+    corrupt[4] ^= 1;
+    let mut driven = Driven::new();
+    for payload in (1..=6).map(tagged).chain([corrupt.into()]) {
+        assert_eq!(Command::check_tag(&payload), Ok(()));
+        assert!(matches!(driven.apply(payload), Applied::Malformed));
+    }
+    assert_eq!(driven.shard.applied(), Index(7));
 }
 
 #[test]

@@ -434,6 +434,12 @@ impl ReplicaState {
             reply.send(AppendOutcome::NotLeader(self.leader()));
             return Ok(());
         }
+        if let Err(error) = machine.check_proposal(&payload) {
+            // `Busy` means that the entry is in no log. A retry can succeed once the leader runs a newer build.
+            tracing::warn!(name: "proposal_rejected", shard = %self.arguments.group.shard, %error, "rejected a proposal");
+            reply.send(AppendOutcome::Busy);
+            return Ok(());
+        }
         let full = self.ingests() && self.arguments.board.takes_ingest().is_err();
         if full || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
             reply.send(AppendOutcome::Busy);
