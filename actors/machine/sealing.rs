@@ -136,6 +136,21 @@ impl Written {
         self.segment.as_ref().map_or(0, |segment| segment.meta().bytes)
     }
 
+    /// Checks that these durable segments hold exactly the records that `work` cut and compacted. A snapshot that lists them
+    /// replaces those records in the Raft log.
+    pub fn assert_covers(&self, work: &SealWork) {
+        let (shard, through) = (work.shard(), work.through());
+        let [head, merged] = [&self.segment, &self.merged].map(|segment| Some(segment.as_ref()?.meta().offsets()));
+        if !millpond::mutant!(RefusedNotSealed) {
+            assert_eq!(head, work.head(), "{shard}: the segment of the seal at entry {through} has the wrong offsets");
+        }
+        assert!(
+            merged.is_none() || merged == work.merge(),
+            "{shard}: the compaction at entry {through} wrote offsets {merged:?} instead of {:?}",
+            work.merge()
+        );
+    }
+
     /// Older segments became one.
     pub fn has_merged(&mut self, merged: Arc<Segment>) {
         self.merged = Some(merged);
@@ -164,10 +179,19 @@ impl Machine {
     /// A seal's snapshot is durable: its records leave the head, its segment is served. What retention had ended as of the
     /// seal is not known any more; it is returned.
     pub fn register(&mut self, work: &SealWork, written: Option<Written>) -> Dropped {
+        let (shard, through) = (work.shard(), work.through());
+        assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");
+        assert!(through <= self.applied(), "{shard}: the snapshot at entry {through} is ahead of the applied state");
+        assert!(
+            work.first_offset() <= self.first_offset(),
+            "{shard}: a seal would delete records that have not expired"
+        );
         match self {
             Self::Shard(machine) => {
+                let written = written.unwrap_or_default();
+                written.assert_covers(work);
                 machine.shard.sealed(work.through());
-                let Written { segment, merged } = written.unwrap_or_default();
+                let Written { segment, merged } = written;
                 let [merged, segment] = [merged, segment].map(|written| written.map(|written| machine.share(&written)));
                 put(&mut machine.segments, merged.as_slice());
                 machine.segments.extend(segment);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::ShardError;
-use super::seal::{Digest, SealedBlock, prove};
+use super::seal::{Digest, SealedBlock, check_span, join, prove};
 use crate::id::{Offset, ShardId};
 
 /// Decodes the blocks of a segment. They must hold the records from the first to the last of `offsets`, which have this digest. Blocking.
@@ -17,8 +17,10 @@ pub fn prove_fetched(
     blocks: Vec<Bytes>,
 ) -> Result<Vec<SealedBlock>, ShardError> {
     let (mut found, rows) = (Digest::default(), to.0 - from.0 + 1);
-    let blocks = blocks.into_iter().map(|bytes| prove(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
+    let blocks: Vec<_> = blocks.into_iter().map(|bytes| prove(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
     if found.rows == rows && (found.sum == digest || mutant!(FetchedOnlyCounted)) {
+        let span = blocks.iter().map(|block| block.summary).reduce(join);
+        check_span(shard, span, (from, to))?;
         return Ok(blocks);
     }
     Err(ShardError::Unproven { shard, rows, expected: digest, found_rows: found.rows, found: found.sum })

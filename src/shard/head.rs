@@ -38,6 +38,11 @@ impl HeadBatch {
         self.base
     }
 
+    /// Returns the offset after its last record.
+    pub(super) fn end(&self) -> Offset {
+        Offset(self.base.0 + u64::from(self.l0.len()))
+    }
+
     /// The entry it came with; the last of them where it was joined.
     pub fn index(&self) -> Index {
         self.index
@@ -140,6 +145,10 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn push(&mut self, batch: HeadBatch) {
+        if let Some(last) = self.chunks.back().and_then(|chunk| chunk.last()) {
+            assert_eq!(last.end(), batch.base, "the offsets in the head must be contiguous");
+            assert!(last.index <= batch.index, "a batch of entry {} follows one of entry {}", batch.index, last.index);
+        }
         self.count(&batch);
         let batch = Arc::new(batch);
         match self.chunks.back_mut() {
@@ -167,6 +176,7 @@ impl Head {
         }
         let from = chunk.len() - JOINED_BATCHES;
         let Some(joined) = join(&chunk[from..]) else { return };
+        assert_eq!(joined.l0.len() as usize, rows(&chunk[from..]), "joining batches changed the number of records");
         let chunk = Arc::make_mut(chunk);
         for small in chunk.drain(from..) {
             let taken = Taken::of(&small);
@@ -197,6 +207,8 @@ impl Head {
             let chunk = self.chunks.pop_front().expect("there is one");
             chunk.iter().for_each(|batch| self.all.remove(Taken::of(batch)));
         }
+        let oldest = self.chunks.front().and_then(|chunk| chunk.first());
+        assert!(oldest.is_none_or(|batch| batch.index > through), "no seal cut the head at entry {through}");
     }
 
     pub(super) fn all(&self) -> Taken {

@@ -113,6 +113,8 @@ impl Captured {
         if !piece.is_empty() {
             pieces.push(piece.into());
         }
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        assert_eq!(bytes, self.len() * STORED, "a snapshot must contain every idempotency key");
         pieces
     }
 }
@@ -216,6 +218,8 @@ impl Keys {
 
     /// Adds a part that is not known, and forgets the oldest above the bound.
     pub(super) fn remember(&mut self, remembered: &Remembered, bound: usize) {
+        let is_new = self.get(remembered.key, remembered.part).is_none() || mutant!(KeyWithoutPart);
+        assert!(is_new, "part {} of a request was stored twice", remembered.part);
         self.append(remembered);
         self.keep(bound);
     }
@@ -234,6 +238,7 @@ impl Keys {
         }
         self.log.push(remembered);
         self.table.insert(remembered.key, sequence);
+        assert_eq!(self.table.taken, self.log.len(), "the key table and the key list differ after an insert");
     }
 
     /// Makes the table anew, twice as large as what is remembered needs.
@@ -259,6 +264,7 @@ impl Keys {
         self.take_out(at);
         self.log.drop_oldest();
         self.forgotten += 1;
+        assert_eq!(self.table.taken, self.log.len(), "the key table and the key list differ after an eviction");
         if self.table.taken * 8 < self.table.places.len() && self.table.places.len() > KEYS_PER_CHUNK {
             self.size_table();
         }

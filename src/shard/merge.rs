@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::ShardError;
-use super::seal::{Digest, Proof, SealedBlock, join, prove};
+use super::seal::{Digest, Proof, SealedBlock, check_span, join, prove};
 use crate::block::l1::{CutRows, Encoder, L1};
 use crate::block::rows::{Stream, Summary};
 use crate::entry::SegmentMeta;
@@ -71,6 +71,7 @@ pub fn merge<E: From<ShardError>>(
     let rows = expected.to.0 - expected.from.0 + 1;
     match summary {
         Some(summary) if (sealed.sum, sealed.rows) == (expected.digest, rows) => {
+            check_span(shard, Some(summary), expected.offsets())?;
             Ok(Proof { digest: sealed.sum, summary })
         }
         Some(_) | None => Err(E::from(ShardError::Unproven {

@@ -150,6 +150,15 @@ impl Refused {
 /// Set in the offset that a key remembers where its part was stored without some of its streams. No shard has so many records.
 const IN_PART: u64 = 1 << 63;
 
+/// Checks that retention has dropped only records that a seal has cut, and that seals have cut only existing records.
+fn assert_offsets_ordered(shard: ShardId, first: Offset, cut: Offset, next: Offset) {
+    if mutant!(OffsetsReused) {
+        return;
+    }
+    assert!(first <= cut, "{shard}: retention dropped up to offset {first}, but seals cut only up to {cut}");
+    assert!(cut <= next, "{shard}: seals cut up to offset {cut}, but the next offset is {next}");
+}
+
 /// The state of one shard on one replica.
 #[derive(Clone, Debug)]
 pub struct Shard {
@@ -187,6 +196,10 @@ impl Shard {
 
     /// The shard as it was at a snapshot, with an empty head.
     pub fn restore(snapshot: &ShardSnapshot, options: ShardOptions) -> Result<Self, ShardError> {
+        let ordered = snapshot.first_offset <= snapshot.next_offset || mutant!(OffsetsReused);
+        if !ordered || snapshot.next_offset.0 >= IN_PART / 2 {
+            return Err(ShardError::Snapshot { part: "offsets" });
+        }
         Ok(Self {
             id: snapshot.shard,
             options,
@@ -220,24 +233,30 @@ impl Shard {
             return Ok(Applied::Nothing);
         }
         let Ok(command) = Command::decode(payload) else { return Ok(Applied::Malformed) };
+        let applied = self.apply_command(index, command);
+        assert_offsets_ordered(self.id, self.first_offset, self.cut_offset, self.next_offset);
+        Ok(applied)
+    }
+
+    fn apply_command(&mut self, index: Index, command: Command) -> Applied {
         match command {
             Command::Batch { stamp, subs, in_part } => {
                 self.advance_time(stamp);
-                Ok(Applied::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, in_part)).collect()))
+                Applied::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, in_part)).collect())
             }
             Command::Forget { stamp, keep } => {
                 self.advance_time(stamp);
                 self.keys.keep(usize::try_from(keep).unwrap_or(usize::MAX));
-                Ok(Applied::Nothing)
+                Applied::Nothing
             }
             Command::Seal { stamp, hold, merge } => {
                 self.advance_time(stamp);
-                Ok(Applied::Seal(Arc::new(self.cut(hold, merge))))
+                Applied::Seal(Arc::new(self.cut(hold, merge)))
             }
             Command::Drop { stamp, below } => {
                 self.advance_time(stamp);
                 self.drop_below(below);
-                Ok(Applied::Dropped)
+                Applied::Dropped
             }
         }
     }
@@ -293,6 +312,7 @@ impl Shard {
     fn store(&mut self, index: Index, sub: &SubBatch, l0: L0, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
+        assert!(self.next_offset.0 < IN_PART, "{}: offset {first} would overlap the partial-store flag", self.id);
         let SubBatch { key, body, part, .. } = *sub;
         let remembered = Remembered { key, body, part, first: first.0 | mark, time: self.time };
         self.keys.remember(&remembered, self.options.keys);
@@ -304,6 +324,16 @@ impl Shard {
     /// Segments of which retention ended some since the merge was proposed are not merged: they would come back with it.
     fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
         let merge = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
+        let batches = self.head.cut();
+        let start = batches.iter().next().map_or(self.next_offset, |batch| batch.base());
+        let end = batches.iter().last().map_or(self.next_offset, |batch| batch.end());
+        let follows = start == self.cut_offset || mutant!(SealCutElsewhere) || mutant!(OffsetsReused);
+        assert!(
+            follows,
+            "{}: a seal starts at offset {start}, but the previous one ended at {}",
+            self.id, self.cut_offset
+        );
+        assert_eq!(end, self.next_offset, "{}: a seal does not reach the end of the head", self.id);
         self.cut_offset = self.next_offset;
         SealJob {
             hold,
@@ -315,7 +345,7 @@ impl Shard {
             time: self.time,
             keys: self.keys.capture(),
             streams: self.streams.clone(),
-            batches: self.head.cut(),
+            batches,
         }
     }
 
@@ -396,6 +426,7 @@ impl Shard {
 
     /// The segment through this entry is registered: its batches leave the head.
     pub fn sealed(&mut self, through: Index) {
+        assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
         self.head.sealed(through);
     }
 }

@@ -214,6 +214,7 @@ impl SealJob {
             places.append(&mut stream);
             ends.push(places.len());
         }
+        assert_eq!(places.len(), total, "sorting the head changed the number of records");
         let mut ranked = vec![0; total];
         for (at, place) in places.iter().enumerate() {
             ranked[starts[place.batch as usize] + place.row as usize] = at;
@@ -257,6 +258,18 @@ pub(super) fn prove(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result
     let block = L1::open(bytes.clone()).map_err(unreadable)?;
     sealed.add(block.digest().map_err(unreadable)?, block.summary().rows);
     Ok(SealedBlock { bytes, summary: block.summary(), streams: block.streams().to_vec() })
+}
+
+/// Fails unless blocks with this combined summary span exactly `offsets`. The segment's file name is derived from the summary.
+pub(super) fn check_span(
+    shard: ShardId,
+    summary: Option<Summary>,
+    offsets: (Offset, Offset),
+) -> Result<(), ShardError> {
+    if summary.is_some_and(|summary| (Offset(summary.first_offset), Offset(summary.last_offset)) == offsets) {
+        return Ok(());
+    }
+    Err(ShardError::Unreadable { shard, source: crate::block::BlockError::Malformed { part: "offsets" } })
 }
 
 /// The order of the segment.

@@ -432,6 +432,28 @@ fn a_head_sealed_in_several_readings_holds_the_same_records_in_the_same_order() 
 }
 
 #[test]
+fn a_snapshot_with_impossible_offsets_is_an_error() {
+    for (first, next) in [(5, 4), (0, u64::MAX)] {
+        let mut snapshot = Driven::new().seal().snapshot(Vec::new());
+        (snapshot.first_offset, snapshot.next_offset) = (Offset(first), Offset(next));
+        assert_eq!(Shard::restore(&snapshot, OPTIONS).unwrap_err(), ShardError::Snapshot { part: "offsets" });
+    }
+}
+
+#[test]
+fn fetched_blocks_with_other_offsets_are_an_error() {
+    let mut driven = Driven::new();
+    driven.store(&[sub(1, 0, batch("a", &[5, 6]))]);
+    let (meta, blocks) = segment(&driven.seal());
+    let verify = |from, to| {
+        let blocks = blocks.iter().map(|block| block.bytes.clone()).collect();
+        super::prove_fetched(ShardId(3), (Offset(from), Offset(to)), meta.digest, blocks)
+    };
+    assert!(verify(0, 1).is_ok());
+    assert!(matches!(verify(1, 2), Err(ShardError::Unreadable { .. })));
+}
+
+#[test]
 fn a_write_that_fails_ends_the_seal() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[1]))]);

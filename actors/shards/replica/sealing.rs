@@ -199,6 +199,7 @@ impl ReplicaState {
                 to_sealer(SealerMessage::Merge(order(work, reply), segments))
             }
             SealStage::Snapshot => {
+                seal.written.as_ref().unwrap_or(&Written::default()).assert_covers(&work);
                 let (manifest, replaced) = machine.manifest(seal.written.as_ref());
                 let stale = millpond::mutant!(MembersOfAnotherIndex);
                 let as_of = if stale { machine.sealed() } else { work.through() };
