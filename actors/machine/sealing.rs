@@ -2,14 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use millpond::cluster::Cluster;
 use millpond::entry::{Members, Position, SegmentMeta};
 use millpond::id::{Index, Offset, ShardId};
-use millpond::limits;
-use millpond::shard::{Command, SealJob, SealedBlock};
+use millpond::shard::{SealJob, SealedBlock};
 use millpond::storage::disk::Disk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 use millpond::storage::snapshot::{self, StoredMetadata};
@@ -37,14 +34,6 @@ impl SealWork {
         match self {
             Self::Shard(job) => job.position().index,
             Self::Metadata { position, .. } => position.index,
-        }
-    }
-
-    /// The last entry that every replica had when the seal was proposed.
-    pub fn hold(&self) -> Index {
-        match self {
-            Self::Shard(job) => job.hold(),
-            Self::Metadata { position, .. } => Index(position.index.0.saturating_sub(limits::METADATA_ENTRIES_KEPT)),
         }
     }
 
@@ -147,6 +136,21 @@ impl Written {
         self.segment.as_ref().map_or(0, |segment| segment.meta().bytes)
     }
 
+    /// Checks that these durable segments hold exactly the records that `work` cut and compacted. A snapshot that lists them
+    /// replaces those records in the Raft log.
+    pub fn assert_covers(&self, work: &SealWork) {
+        let (shard, through) = (work.shard(), work.through());
+        let [head, merged] = [&self.segment, &self.merged].map(|segment| Some(segment.as_ref()?.meta().offsets()));
+        if !millpond::mutant!(RefusedNotSealed) {
+            assert_eq!(head, work.head(), "{shard}: the segment of the seal at entry {through} has the wrong offsets");
+        }
+        assert!(
+            merged.is_none() || merged == work.merge(),
+            "{shard}: the compaction at entry {through} wrote offsets {merged:?} instead of {:?}",
+            work.merge()
+        );
+    }
+
     /// Older segments became one.
     pub fn has_merged(&mut self, merged: Arc<Segment>) {
         self.merged = Some(merged);
@@ -154,19 +158,10 @@ impl Written {
 }
 
 impl Machine {
-    /// The command that seals the head, and has older segments merged; `None` where there is nothing to do.
-    pub fn seal_command(&self, hold: Index, merge: Option<(Offset, Offset)>, now: i64) -> Option<Bytes> {
-        let Self::Shard(machine) = self else { return None };
-        let due = machine.shard.applied() > machine.sealed || merge.is_some();
-        due.then(|| self.stamp(Command::encode_merging_seal(hold, merge), now))
-    }
-
-    /// Whether the head is so old that it is sealed although small. `now` in nanoseconds.
-    pub fn is_due(&self, now: i64, age_max: Duration) -> bool {
-        let Self::Shard(machine) = self else { return false };
-        let now = u64::try_from(now / 1_000_000).unwrap_or(0);
-        let age = machine.shard.unsealed_since().map_or(0, |since| now.saturating_sub(since));
-        u128::from(age) > age_max.as_millis()
+    /// Returns the metadata group's current state as a snapshot job, or `None` for a shard.
+    pub fn capture_metadata(&self) -> Option<SealWork> {
+        let Self::Metadata(machine) = self else { return None };
+        Some(SealWork::Metadata { position: machine.applied, cluster: Arc::clone(machine.cluster()) })
     }
 
     /// Every registered segment and the one just written, and those whose files may go once a snapshot says so, as what they
@@ -184,10 +179,19 @@ impl Machine {
     /// A seal's snapshot is durable: its records leave the head, its segment is served. What retention had ended as of the
     /// seal is not known any more; it is returned.
     pub fn register(&mut self, work: &SealWork, written: Option<Written>) -> Dropped {
+        let (shard, through) = (work.shard(), work.through());
+        assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");
+        assert!(through <= self.applied(), "{shard}: the snapshot at entry {through} is ahead of the applied state");
+        assert!(
+            work.first_offset() <= self.first_offset(),
+            "{shard}: a seal would delete records that have not expired"
+        );
         match self {
             Self::Shard(machine) => {
+                let written = written.unwrap_or_default();
+                written.assert_covers(work);
                 machine.shard.sealed(work.through());
-                let Written { segment, merged } = written.unwrap_or_default();
+                let Written { segment, merged } = written;
                 let [merged, segment] = [merged, segment].map(|written| written.map(|written| machine.share(&written)));
                 put(&mut machine.segments, merged.as_slice());
                 machine.segments.extend(segment);

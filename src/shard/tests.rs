@@ -8,6 +8,7 @@ use super::{Applied, Outcome, Proof, SealJob, SealedBlock, Shard, ShardError, Sh
 use crate::block::l0::Encoder;
 use crate::block::l1::L1;
 use crate::block::rows::Projection;
+use crate::class::Class;
 use crate::entry::SegmentMeta;
 use crate::id::{Index, Key, Offset, ShardId, Term};
 use crate::label::Labels;
@@ -251,6 +252,41 @@ fn a_malformed_entry_is_answered_and_changes_only_the_index() {
     assert_eq!((driven.shard.applied(), driven.shard.next_offset(), driven.shard.keys()), (Index(3), Offset(0), 0));
 }
 
+/// Returns a command with any tag, an empty body and a valid checksum.
+fn tagged(tag: u8) -> Bytes {
+    let start = [0xB1, tag, 0, 0];
+    [&start[..], &crc32c::crc32c(&start).to_le_bytes(), &[0; 8]].concat().into()
+}
+
+#[test]
+fn an_unknown_command_tag_is_fatal_and_changes_nothing() {
+    let mut driven = Driven::new();
+    driven.store(&[sub(1, 0, batch("a", &[5]))]);
+    for tag in [0, 7, 255] {
+        let payload = Command::stamp(tagged(tag), 99_999);
+        let error = driven.shard.apply(Index(2), Term(2), &payload).unwrap_err();
+        assert_eq!((&error, error.class()), (&ShardError::UnknownCommand { tag }, Class::Fatal));
+        let message = error.to_string();
+        assert!(message.contains(&format!("tag {tag},")) && message.contains("upgrade this node"), "{message}");
+        assert_eq!((Command::check_tag(&payload), Command::decode(&payload)), (Err(error.clone()), Err(error)));
+        let shard = &driven.shard;
+        assert_eq!((shard.applied(), shard.applied_term()), (Index(1), Term(1)));
+        assert_eq!((shard.shard_time(), shard.keys()), (10_000, 1));
+    }
+}
+
+#[test]
+fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
+    let mut corrupt = tagged(7).to_vec();
+    corrupt[4] ^= 1;
+    let mut driven = Driven::new();
+    for payload in (1..=6).map(tagged).chain([corrupt.into()]) {
+        assert_eq!(Command::check_tag(&payload), Ok(()));
+        assert!(matches!(driven.apply(payload), Applied::Malformed));
+    }
+    assert_eq!(driven.shard.applied(), Index(7));
+}
+
 #[test]
 fn an_entry_that_comes_twice_is_an_error() {
     let mut driven = Driven::new();
@@ -393,6 +429,28 @@ fn a_head_sealed_in_several_readings_holds_the_same_records_in_the_same_order() 
     for set_bytes in [1, 50, 400] {
         assert_eq!(seal(set_bytes), whole);
     }
+}
+
+#[test]
+fn a_snapshot_with_impossible_offsets_is_an_error() {
+    for (first, next) in [(5, 4), (0, u64::MAX)] {
+        let mut snapshot = Driven::new().seal().snapshot(Vec::new());
+        (snapshot.first_offset, snapshot.next_offset) = (Offset(first), Offset(next));
+        assert_eq!(Shard::restore(&snapshot, OPTIONS).unwrap_err(), ShardError::Snapshot { part: "offsets" });
+    }
+}
+
+#[test]
+fn fetched_blocks_with_other_offsets_are_an_error() {
+    let mut driven = Driven::new();
+    driven.store(&[sub(1, 0, batch("a", &[5, 6]))]);
+    let (meta, blocks) = segment(&driven.seal());
+    let verify = |from, to| {
+        let blocks = blocks.iter().map(|block| block.bytes.clone()).collect();
+        super::prove_fetched(ShardId(3), (Offset(from), Offset(to)), meta.digest, blocks)
+    };
+    assert!(verify(0, 1).is_ok());
+    assert!(matches!(verify(1, 2), Err(ShardError::Unreadable { .. })));
 }
 
 #[test]
