@@ -5,9 +5,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::Router;
-use axum::middleware::from_fn_with_state;
-use axum::routing::get;
 use millpond::class::Class;
 use millpond::cluster::{Ages, Build, Cluster, Command, Formation, Identity};
 use millpond::config::Config;
@@ -34,17 +31,14 @@ use crate::inbound::Reception;
 use crate::ingest::Gate;
 use crate::issuers::Issuers;
 use crate::links::Links;
-use crate::listeners::http;
-use crate::listeners::http::entrance::Entrance;
-use crate::listeners::http::guard::Guard;
-use crate::listeners::http::intake::Intake;
-use crate::listeners::http::names::Names;
-use crate::listeners::http::nodes::NodesState;
-use crate::listeners::http::pages::{Pages, Purpose};
-use crate::listeners::http::server::{Entrances, Listening};
-use crate::listeners::http::threads::Threads;
+use crate::listeners::http::auth::Authenticator;
+use crate::listeners::http::server::listener::Listening;
+use crate::listeners::http::server::service::HttpService;
+use crate::listeners::http::server::threads::Threads;
+use crate::listeners::http::{Backends, node_routes};
+use crate::listeners::ingest_handler::IngestHandler;
 use crate::listeners::port::{self, Port};
-use crate::live::{Live, peers};
+use crate::live::Live;
 use crate::metadata::placer::leave_leadership;
 use crate::metadata::{self, Greeting, StoredAges, StoredIdentity};
 use crate::metrics::Metrics;
@@ -174,7 +168,7 @@ pub struct Running {
     root: Root,
     site: Site,
     queries: QueryGate,
-    entrances: Entrances,
+    http: HttpService,
     closing: watch::Sender<bool>,
 }
 
@@ -190,8 +184,8 @@ impl Running {
     }
 
     /// What its HTTP listener serves.
-    pub fn entrance(&self) -> &Entrance {
-        &self.entrances.everybody
+    pub fn http(&self) -> &HttpService {
+        &self.http
     }
 
     /// Hands leadership to others, answers the requests at hand, and stops every actor.
@@ -315,7 +309,7 @@ fn peers_of(config: &Config) -> Vec<(NodeId, String)> {
     others.map(|member| (member.id, member.peer.as_str().to_owned())).collect()
 }
 
-/// Starts the tree of a node. Where it does not listen, [`Running::entrance`] is the way in.
+/// Starts the tree of a node. Where it does not listen, [`Running::http`] is the way in.
 ///
 /// # Errors
 /// An actor did not start.
@@ -370,15 +364,17 @@ pub async fn start(
     let issuers = Issuers::new(&site.config.cluster.issuers);
     let audit = Audit::new(site.tree.seat("audit", Some(ROOT)), site.env.clone());
     let admin_key = listening.as_ref().and_then(|listening| listening.admin_key);
-    let entrances = Serving {
-        gate: gate.clone(),
+    let ingest = IngestHandler::new(gate.clone(), &site);
+    let backends = Backends {
+        ingest: ingest.clone(),
         queries: queries.clone(),
         backups: backups.clone(),
+        live,
+        issuers: issuers.clone(),
         greeting: greeting.subscribe(),
-        guard: Arc::new(Guard::new(&site, admin_key, issuers.clone())),
-        audit: audit.clone(),
-    }
-    .entrances(&site, live, issuers.clone());
+    };
+    let authenticator = Authenticator::new(&site, admin_key, issuers.clone());
+    let http = HttpService::new(&site, node_routes(&site, backends), authenticator, audit.clone(), ingest);
     let arguments = NodeArguments {
         site: site.clone(),
         wal: Some(store.wal),
@@ -393,98 +389,11 @@ pub async fn start(
         audit,
         issuers,
         listening,
-        entrances: entrances.clone(),
+        http: http.clone(),
         closing: closing.subscribe(),
     };
     let root = spawn_root(&site.tree.seat(ROOT, None), Node, arguments).await?;
-    Ok(Running { root, site, queries, entrances, closing })
-}
-
-/// What answers requests, and what judges them.
-struct Serving {
-    gate: Gate,
-    queries: QueryGate,
-    backups: Backups,
-    greeting: watch::Receiver<Arc<Greeting>>,
-    guard: Arc<Guard>,
-    audit: Audit,
-}
-
-impl Serving {
-    /// Everything HTTP serves.
-    fn entrances(self, site: &Site, live: Live, issuers: Issuers) -> Entrances {
-        let Self { gate, queries, backups, greeting, guard, audit } = self;
-        let (board, said, of_space) = (site.board.clone(), greeting.clone(), site.board.clone());
-        let ops = http::ops::OpsState {
-            tree: site.tree.clone(),
-            nodes: Box::new({
-                let site = site.clone();
-                move || http::nodes::urls(&site)
-            }),
-            peer_tree: Box::new({
-                let site = site.clone();
-                move |node| {
-                    let site = site.clone();
-                    Box::pin(async move { peers::tree(&site, node).await.map_err(|error| error.to_string()) })
-                }
-            }),
-            metrics: Arc::clone(&site.metrics),
-            config: Arc::clone(&site.config),
-            build: Arc::clone(&site.build),
-            space: Box::new(move || space(&of_space)),
-            ready: Box::new(move || match said.borrow().waits() {
-                Some(waits) => Err(waits.why.clone()),
-                None => board.ready(),
-            }),
-            backup: Box::new({
-                let backups = backups.clone();
-                move || backups.report()
-            }),
-        };
-        let operate = Router::new()
-            .route("/api/v1/shards", get(http::shards::shards).with_state(site.clone()))
-            .merge(http::nodes::router(NodesState { site: site.clone(), greeting }))
-            .merge(http::admin::router(site.clone()))
-            .merge(http::access::router(site.clone()))
-            .merge(http::ops::router(Arc::new(ops)))
-            .merge(http::live::router(live))
-            .merge(http::login::router(issuers))
-            .merge(http::web::router())
-            .merge(http::backup::router(backups));
-        let intake = Intake::new(gate, site);
-        let search = http::query::router(queries);
-        let pages = |purpose| Pages::new(purpose, &site.config);
-        let of_pages =
-            |routes: Router, purpose| routes.layer(from_fn_with_state(Arc::new(pages(purpose)), http::pages::check));
-        let operate = of_pages(operate, Purpose::Operate);
-        let names = Arc::new(Names::new(site));
-        let metrics = Arc::clone(&site.metrics);
-        Entrances {
-            operators: Entrance::new(
-                Arc::clone(&names),
-                Arc::clone(&guard),
-                audit.clone(),
-                None,
-                operate.clone().fallback(http::places::crowded),
-            ),
-            everybody: Entrance::new(
-                names,
-                guard,
-                audit,
-                Some((pages(Purpose::Send), intake)),
-                operate.merge(of_pages(search, Purpose::Search)).merge(http::entrance::elsewhere(metrics)),
-            ),
-        }
-    }
-}
-
-fn space(board: &Board) -> http::ops::SpaceReport {
-    let standings = board.standings();
-    http::ops::SpaceReport {
-        disk: board.fill(),
-        dropped_segments: standings.iter().map(|standing| standing.dropped_segments).sum(),
-        dropped_bytes: standings.iter().map(|standing| standing.dropped_bytes).sum(),
-    }
+    Ok(Running { root, site, queries, http, closing })
 }
 
 fn listen(config: &Config, tls: Option<Tls>) -> Result<Listening, BootError> {

@@ -20,9 +20,10 @@ use crate::ingest::Gate;
 use crate::ingest::ingester::{Ingester, IngesterArguments};
 use crate::issuers::{Issuers, IssuersActor};
 use crate::links::{self, Inbound, LinksActor, LinksArguments};
-use crate::listeners::http::places::Places;
-use crate::listeners::http::server::{Entrances, HttpArguments, HttpListener, Listening};
-use crate::listeners::port::PortListener;
+use crate::listeners::http::server::listener::{HttpArguments, HttpListener, Listening};
+use crate::listeners::http::server::service::HttpService;
+use crate::listeners::http::server::slots::ConnectionSlots;
+use crate::listeners::port_listener::PortListener;
 use crate::log_writer::{LogWriter, LogWriterArguments};
 use crate::metadata::placer::Placer;
 use crate::metadata::{Greeting, Metadata, MetadataArguments, MetadataMessage};
@@ -67,7 +68,7 @@ pub struct NodeArguments {
     /// Where clients come in; none where requests come another way.
     pub listening: Option<Listening>,
     /// What HTTP serves.
-    pub entrances: Entrances,
+    pub http: HttpService,
     /// Turns true when the node stops.
     pub closing: watch::Receiver<bool>,
 }
@@ -118,7 +119,7 @@ fn contents(node: NodeArguments) -> Vec<ChildSpec> {
         Some(placer(&node.site)),
         Some(audit(&node.site, &node.audit, &node.gate)),
         Some(node.backups.spec()),
-        Some(listeners(&node.site, node.listening, node.entrances, node.closing)),
+        Some(listeners(&node.site, node.listening, node.http, node.closing)),
     ];
     contents.into_iter().flatten().collect()
 }
@@ -221,14 +222,14 @@ fn placer(site: &Site) -> ChildSpec {
 fn listeners(
     site: &Site,
     listening: Option<Listening>,
-    entrances: Entrances,
+    service: HttpService,
     closing: watch::Receiver<bool>,
 ) -> ChildSpec {
     let site = site.clone();
     let listened = listening.map(|listening| (listening, places(site.config.node.limits.connections_max)));
     supervisor(&site.clone(), "listeners", move || {
         let Some((listening, places)) = listened.clone() else { return Vec::new() };
-        let http = HttpArguments { listening, entrances: entrances.clone(), places, closing: closing.clone() };
+        let http = HttpArguments { listening, service: service.clone(), places, closing: closing.clone() };
         let further =
             (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()).map(|(number, port)| {
                 let address = site.tree.seat(&format!("listeners/{}-{number}", port.protocol()), Some("listeners"));
@@ -245,7 +246,7 @@ fn listeners(
 }
 
 /// As many places as are configured, or as the system has descriptors for.
-fn places(configured: u64) -> Places {
+fn places(configured: u64) -> ConnectionSlots {
     let (configured, allowed) = (usize::try_from(configured).unwrap_or(usize::MAX), descriptors::raise());
     let waiting = limits::CONNECTIONS_WAITING_MAX.min(allowed / limits::CONNECTIONS_WAITING_SHARE);
     let most = configured.min((allowed / 4 * limits::CONNECTIONS_QUARTERS).saturating_sub(waiting).max(1));
@@ -256,7 +257,7 @@ fn places(configured: u64) -> Places {
             "the system allows this process {allowed} open files, too few for limits.connections_max: raise `ulimit -n`"
         );
     }
-    Places::new(most, waiting)
+    ConnectionSlots::new(most, waiting)
 }
 
 /// A supervisor without work of its own, below the root.

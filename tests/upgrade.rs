@@ -14,7 +14,7 @@ use std::time::Duration;
 use harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
 use millpond::cluster::Build;
 use millpond::id::Level;
-use millpond_actors::listeners::http::ops::StatusReport;
+use millpond_actors::listeners::http::admin::ops::StatusReport;
 
 /// How long a request may take while nodes are stopped in an orderly way, one after the other.
 const UNNOTICED: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond::id::{NodeId, ShardId};
 use millpond_actors::board::Standing;
 use millpond_actors::client::observe::ShardView;
-use millpond_actors::listeners::http::nodes::ClusterReport;
+use millpond_actors::listeners::http::admin::nodes::ClusterReport;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -234,7 +234,7 @@ async fn transfer_leader(args: &TransferLeader) -> Result<ExitCode> {
 #[cfg(test)]
 mod tests {
     use millpond_actors::client::observe::ReplicaView;
-    use millpond_actors::listeners::http::nodes::MoveReport;
+    use millpond_actors::listeners::http::admin::nodes::MoveReport;
 
     use super::*;
     use crate::commands::admin::tests::{a_cluster, a_member};

@@ -8,8 +8,8 @@ use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond_actors::backup::report::BackupReport;
 use millpond_actors::board::{Fill, Mark};
-use millpond_actors::listeners::http::nodes::{ClusterReport, MemberReport};
-use millpond_actors::listeners::http::ops::{SpaceReport, StatusReport};
+use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport};
+use millpond_actors::listeners::http::admin::ops::{SpaceReport, StatusReport};
 use millpond_actors::moment;
 
 use super::admin::{cluster, move_words};

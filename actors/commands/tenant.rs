@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::TenantLimits;
-use millpond_actors::listeners::http::access::TenantRequest;
+use millpond_actors::listeners::http::admin::access::TenantRequest;
 use millpond_actors::moment;
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
 use millpond_actors::client::http::Client;
 use millpond_actors::client::local::LocalCluster;
-use millpond_actors::listeners::http::access::{TokenReport, TokenRequest};
+use millpond_actors::listeners::http::admin::access::{TokenReport, TokenRequest};
 use millpond_actors::moment;
 use serde_json::json;
 

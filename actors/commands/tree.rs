@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::listeners::http::ops::NodeTree;
+use millpond_actors::listeners::http::admin::ops::NodeTree;
 use millpond_actors::tree::{Detail, TreeReport, draw};
 
 use super::screen::Screen;

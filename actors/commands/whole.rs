@@ -10,7 +10,7 @@ use millpond::id::{NodeId, ShardId};
 use millpond::limits;
 use millpond_actors::board::{Follower, Standing};
 use millpond_actors::client::http::Client;
-use millpond_actors::listeners::http::nodes::{ClusterReport, MoveReport};
+use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MoveReport};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 

@@ -1,11 +1,15 @@
-//! Where clients come in: HTTP, and further ports for the protocols that come as streams or datagrams.
+//! Client listeners: HTTP, and extra ports for stream and datagram protocols.
 
+mod chunks;
 mod datagrams;
+pub mod error;
 mod handshake;
 mod heartbeat;
 pub mod http;
 mod inbox;
+pub mod ingest_handler;
 pub mod port;
+pub mod port_listener;
 pub mod relay;
 pub mod spool;
 pub mod stream;

@@ -1,32 +1,18 @@
-//! `listeners/PROTOCOL-N`: a port for syslog, GELF, JSON lines or Fluent forward. It decides who may send there.
-//!
-//! Parent: `listeners`. The socket survives its restarts, and a restart cuts no connection. Connections share their places with HTTP.
+//! Binds the ports that are configured under `[[listeners]]`.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use millpond::access::{Identity, SINGLE_TENANT};
-use millpond::config::{Listener, ListenerProtocol, TlsMode};
+use millpond::config::{Listener, ListenerProtocol};
 use millpond::limits;
-use millpond::protocol::{Framing, Preset, TimeSettings};
+use millpond::protocol::{Framing, TimeSettings};
 use millpond::time::Zone;
-use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
 use super::handshake::SharedKey;
 use super::heartbeat::Heartbeats;
-use super::http::entrance::Entrance;
-use super::http::guard::Whence;
-use super::http::intake::PortSettings;
-use super::http::server::HttpArguments;
-use super::relay::Relay;
-use super::{datagrams, stream};
 use crate::clock::local_zone;
-use crate::supervision::{Actor, ActorError, Own};
-use crate::tls::{self, Tls, Wire};
 
 /// A socket that listens for connections.
 ///
@@ -41,7 +27,7 @@ pub fn listen(address: SocketAddr) -> io::Result<Arc<TcpListener>> {
 }
 
 #[derive(Clone, Debug)]
-enum Socket {
+pub(super) enum Socket {
     Http(Arc<TcpListener>),
     Stream(Framing, Arc<TcpListener>),
     Datagrams(Framing, Arc<UdpSocket>),
@@ -50,10 +36,10 @@ enum Socket {
 /// A further port that is bound.
 #[derive(Clone, Debug)]
 pub struct Port {
-    settings: Listener,
-    socket: Socket,
-    key: Option<SharedKey>,
-    heartbeats: Heartbeats,
+    pub(super) settings: Listener,
+    pub(super) socket: Socket,
+    pub(super) key: Option<SharedKey>,
+    pub(super) heartbeats: Heartbeats,
 }
 
 impl Port {
@@ -96,149 +82,20 @@ impl Port {
         ))
     }
 
-    fn times(&self) -> TimeSettings {
+    pub(super) fn times(&self) -> TimeSettings {
         // Syslog daemons write their local time, and most stand in the zone of their collector.
         let is_syslog = matches!(self.settings.protocol, ListenerProtocol::Syslog | ListenerProtocol::SyslogUdp);
         let named = self.settings.timezone.as_ref().map(|name| name.parse().expect("checked with the node file"));
         let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { Zone::UTC });
         TimeSettings { zone, arrival_time: self.settings.arrival_time }
     }
-
-    fn relay(&self, framing: Framing, entrance: &Entrance) -> Result<Relay, ActorError> {
-        let preset = Preset { labels: self.settings.labels.clone(), times: self.times(), ..Preset::default() };
-        let intake = entrance.intake().ok_or("this entrance takes no records")?.clone();
-        Ok(Relay::new(intake, framing, self.settings.tenant.as_deref().unwrap_or(SINGLE_TENANT), preset))
-    }
-
-    async fn wire(&self, stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire<TcpStream>> {
-        let Some(tls) = tls.filter(|tls| tls.of_clients() != TlsMode::Off) else { return Ok(Wire::Plain(stream)) };
-        let (must, mut first) = (tls.of_clients() == TlsMode::Only && !self.settings.insecure, [0]);
-        // A plain client may be silent for hours, or wait for the greeting.
-        match (must, &self.key) {
-            (true, _) => drop(timeout(limits::HEADER_TIMEOUT, stream.peek(&mut first)).await??),
-            (false, Some(_)) => drop(timeout(limits::TLS_BEGINS_WITHIN, stream.peek(&mut first)).await),
-            (false, None) => drop(stream.peek(&mut first).await?),
-        }
-        if first[0] == tls::FIRST_BYTE {
-            return Ok(Wire::Tls(Box::new(timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??)));
-        }
-        if must { Err(io::Error::other("it does not speak TLS")) } else { Ok(Wire::Plain(stream)) }
-    }
-
-    /// Greets a client, and says whose records it sends.
-    async fn admit(&self, stream: TcpStream, around: &HttpArguments) -> io::Result<(Wire<TcpStream>, Arc<str>)> {
-        // Connections stay for weeks, and one whose machine is gone must give its place back.
-        sockopt::set_socket_keepalive(&stream, true)?;
-        sockopt::set_tcp_keepidle(&stream, limits::KEEP_ALIVE)?;
-        stream.set_nodelay(true)?;
-        let mut wire = self.wire(stream, around.listening.tls.as_ref()).await?;
-        if let Some(key) = &self.key {
-            timeout(limits::HEADER_TIMEOUT, key.greet(&mut wire)).await??;
-        }
-        let identity = if self.key.is_some() || self.settings.insecure {
-            Identity::anybody()
-        } else {
-            let known = around.entrances.everybody.sender(&Whence { address: None, names: wire.names() });
-            known.ok_or_else(|| io::Error::other("it shows no client certificate with the role write"))?
-        };
-        let tenant = identity.sends_for(self.settings.tenant.as_deref()).map_err(io::Error::other)?.into();
-        Ok((wire, tenant))
-    }
-
-    async fn attend(&self, mut relay: Relay, (stream, from): (TcpStream, SocketAddr), around: &HttpArguments) {
-        let Some(_place) = around.places.take() else { return relay.complain(&"limits.connections_max is reached") };
-        let admitted = tokio::select! {
-            admitted = self.admit(stream, around) => admitted,
-            () = closed(around.closing.clone()) => return,
-        };
-        match admitted {
-            Ok((wire, tenant)) => {
-                relay.tenant = tenant;
-                // The relay has counted and logged why it ends early.
-                drop(stream::serve(&relay, wire, closed(around.closing.clone())).await);
-            }
-            Err(why) => {
-                around.entrances.everybody.turned_away(self.protocol(), from.ip(), &why.to_string());
-                relay.complain(&format_args!("{} is turned away: {why}", from.ip()));
-            }
-        }
-    }
 }
 
-async fn closed(mut closing: watch::Receiver<bool>) {
-    // A sender that is gone has stopped as well.
-    drop(closing.wait_for(|closing| *closing).await);
-}
-
-async fn accept(socket: Arc<TcpListener>, relay: Relay, arguments: Arc<(Port, HttpArguments)>) {
-    loop {
-        let accepted = arguments.1.places.accept().await;
-        // Out of descriptors, or a client that left in between: neither breaks the socket.
-        let Ok(client) = socket.accept().await.inspect_err(|error| relay.complain(error)) else {
-            sleep(limits::ACCEPT_RETRY).await;
-            continue;
-        };
-        let (relay, arguments) = (relay.of_host(client.1.ip()), Arc::clone(&arguments));
-        tokio::spawn(async move {
-            arguments.0.attend(relay, client, &arguments.1).await;
-            drop(accepted);
-        });
-    }
-}
-
-/// Serves one port.
-#[derive(Debug)]
-pub struct PortListener;
-
-/// The task that serves the socket has ended.
-#[derive(Debug)]
-pub struct Ended;
-
-impl Actor for PortListener {
-    type Message = Ended;
-    type Arguments = (Port, HttpArguments);
-    /// Its task ends when this is dropped.
-    type State = Option<oneshot::Sender<()>>;
-
-    async fn pre_start(&self, myself: &Own<Ended>, (port, around): Self::Arguments) -> Result<Self::State, ActorError> {
-        myself.detail("address", port.settings.address);
-        let ((lives, ends), threads) = (oneshot::channel(), around.listening.threads.clone());
-        let serving = match port.socket.clone() {
-            Socket::Http(_) => return Err("the HTTP listener serves this port".into()),
-            Socket::Stream(framing, socket) => {
-                let heartbeats = port.heartbeats.serve(framing, &socket);
-                let accepting =
-                    accept(socket, port.relay(framing, &around.entrances.everybody)?, Arc::new((port, around)));
-                let accepting = futures_util::future::join(accepting, heartbeats);
-                threads
-                    .of_senders()
-                    .spawn(async { drop(futures_util::future::select(Box::pin(accepting), ends).await) })
-            }
-            Socket::Datagrams(framing, socket) => {
-                let relay = port.relay(framing, &around.entrances.everybody)?;
-                threads.of_senders().spawn(async move {
-                    // A node that stops waits for it as for a connection.
-                    let _accepted = around.places.accept().await;
-                    datagrams::serve(&relay, &socket, async { drop(ends.await) }).await;
-                })
-            }
-        };
-        let myself = myself.clone();
-        tokio::spawn(async move {
-            drop(serving.await);
-            // A life that has ended asked for it.
-            drop(myself.cast(Ended));
-        });
-        Ok(Some(lives))
-    }
-
-    async fn post_stop(&self, _: &Own<Ended>, lives: &mut Self::State) -> Result<(), ActorError> {
-        // The state of a stopped actor lies in the mailbox of its parent. The HTTP listener would wait for this task meanwhile.
-        *lives = None;
-        Ok(())
-    }
-
-    async fn handle(&self, _: &Own<Ended>, Ended: Ended, _: &mut Self::State) -> Result<(), ActorError> {
-        Err("the task that serves the socket panicked".into())
-    }
+/// The settings of an HTTP listener. A request carries them as an extension unless they are the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortSettings {
+    /// Whether it has `dedup = false`.
+    pub equal_is_new: bool,
+    /// Its `timezone` and `arrival_time`.
+    pub times: TimeSettings,
 }

@@ -11,8 +11,9 @@ use millpond::limits;
 use millpond::protocol::{Encoding, Framing, Preset, ProtocolError};
 use tokio::time::{Instant, sleep};
 
-use super::http::intake::{Intake, Refused, outcome};
+use super::error::RequestError;
 use super::inbox::Inbox;
+use super::ingest_handler::{IngestHandler, outcome};
 use crate::ingest::{Content, Landing, NOT_FORMED, Retries, Verdict};
 
 /// Who sends a batch again when this node fails.
@@ -29,7 +30,7 @@ pub(super) enum Resent {
 /// The way in for one stream. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Relay {
-    pub(super) intake: Intake,
+    pub(super) intake: IngestHandler,
     pub(super) framing: Framing,
     pub(super) tenant: Arc<str>,
     pub(super) preset: Preset,
@@ -39,7 +40,7 @@ pub struct Relay {
 
 impl Relay {
     /// One for the records of a tenant.
-    pub fn new(intake: Intake, framing: Framing, tenant: &str, preset: Preset) -> Self {
+    pub fn new(intake: IngestHandler, framing: Framing, tenant: &str, preset: Preset) -> Self {
         // No sender on a stream can act on a rejection.
         let preset = Preset { lenient: true, ..preset };
         Self { intake, framing, tenant: tenant.into(), preset, complained: Arc::default() }
@@ -85,12 +86,12 @@ impl Relay {
     }
 
     /// Counts and logs a message that cannot be read or received.
-    pub(super) fn failed(&self, refused: Refused) -> Refused {
+    pub(super) fn failed(&self, refused: RequestError) -> RequestError {
         self.intake.count(self.protocol(), refused.status, None);
         self.give_up(refused, 1)
     }
 
-    fn give_up(&self, refused: Refused, messages: usize) -> Refused {
+    fn give_up(&self, refused: RequestError, messages: usize) -> RequestError {
         let reason = match refused.status {
             StatusCode::PAYLOAD_TOO_LARGE => "too_large",
             _ if refused.may_pass() => "unavailable",
@@ -102,7 +103,7 @@ impl Relay {
     }
 
     /// Stores so many whole messages. Records that are refused are counted and logged, and are in the landing.
-    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: Resent) -> Result<Landing, Refused> {
+    pub(super) async fn store(&self, body: Bytes, messages: usize, resent: Resent) -> Result<Landing, RequestError> {
         let (is_resent, draw) = (resent != Resent::Never, || self.intake.random.draw());
         let retries = match resent {
             Resent::Chunk { hash, piece } => Retries::by_key(format!("{hash:032x}-{piece}")),
@@ -131,7 +132,7 @@ impl Relay {
     }
 
     /// The body itself is charged by whoever holds it.
-    async fn attempt(&self, body: &Bytes, retries: &Retries) -> Result<Landing, Refused> {
+    async fn attempt(&self, body: &Bytes, retries: &Retries) -> Result<Landing, RequestError> {
         let content = self.intake.paced(Content::Sent {
             tenant: Arc::clone(&self.tenant),
             kind: self.framing.kind(),

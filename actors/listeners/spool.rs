@@ -1,33 +1,18 @@
-//! Holds a Fluent chunk until all of it has arrived, and reads it back in pieces. A large one waits on disk, outside the memory plan.
-//!
-//! A spool file loses its name as soon as it is open, so a crash or a broken connection leaves nothing behind. It is never synced: its
-//! sender keeps the chunk until it is acknowledged.
-
-use std::io::{self, Read};
-use std::ops::Range;
-use std::sync::Arc;
+//! Disk space for large Fluent chunks that are still arriving.
 
 use axum::http::StatusCode;
-use bytes::Bytes;
 use millpond::limits;
-use millpond::protocol::{Chunk, Outline};
-use millpond::storage::disk::{DiskFile, OpenMode};
 use tokio::sync::oneshot;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::http::intake::Refused;
-use super::inbox::Inbox;
-use super::relay::{Relay, Resent};
+use super::error::RequestError;
 use crate::env::{Env, Lane};
-use crate::site::memory::{Account, Charge};
-
-const DIRECTORY: &str = "spool";
+use crate::site::memory::Account;
 
 /// The disk space for the chunks of one node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Spool {
-    env: Env,
-    space: Account,
+    pub(super) env: Env,
+    pub(super) space: Account,
 }
 
 impl Spool {
@@ -37,115 +22,16 @@ impl Spool {
     }
 
     /// Runs work that blocks or takes long.
-    async fn run<T: Send + 'static>(
+    pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce() -> Result<T, Refused> + Send + 'static,
-    ) -> Result<T, Refused> {
+        work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
         let (done, outcome) = oneshot::channel();
         self.env.blocking.run(Lane::Work, Box::new(move || drop(done.send(work()))));
         outcome.await.unwrap_or_else(|_| Err(unavailable("the worker thread failed")))
     }
 }
 
-fn unavailable(why: impl std::fmt::Display) -> Refused {
-    Refused::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot spool a large Fluent chunk: {why}"))
-}
-
-/// A chunk that is being written to disk.
-pub(super) struct Spooling {
-    file: Arc<dyn DiskFile>,
-    /// Its bytes so far.
-    space: Charge,
-    outline: Outline,
-    hash: Box<Xxh3>,
-}
-
-impl Spooling {
-    pub(super) async fn begin(spool: &Spool) -> Result<Self, Refused> {
-        let (disk, path) = (Arc::clone(&spool.env.disk), format!("{DIRECTORY}/{:016x}", spool.env.random.draw()));
-        let create = move || {
-            disk.make_folder(DIRECTORY)?;
-            let file = disk.open(&path, OpenMode::CreateNew)?;
-            disk.remove(&path).map(|()| file)
-        };
-        let file = spool.run(move || create().map_err(unavailable)).await?;
-        Ok(Self { file, space: spool.space.nothing(), outline: Outline::default(), hash: Box::default() })
-    }
-
-    /// Moves what has arrived of the chunk from the inbox to the disk. Returns whether the chunk is whole.
-    pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut Inbox) -> Result<bool, Refused> {
-        let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
-        relay.intake.gate.takes_records().map_err(unavailable)?;
-        if !self.space.grow(length as u64) {
-            return Err(unavailable(format_args!("chunks of {} MiB are waiting", limits::SPOOL_BYTES_MAX >> 20)));
-        }
-        let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
-        self.hash.update(&bytes);
-        relay.intake.spool.run(move || file.write_at(offset, &[&bytes]).map_err(unavailable)).await?;
-        relay.intake.metrics.ingest.spooled(length as u64);
-        Ok(self.outline.is_whole())
-    }
-
-    /// Stores the whole chunk. Its disk space is freed afterwards.
-    pub(super) async fn store(self, relay: &Relay) -> Result<Stored, Refused> {
-        let Self { file, outline, hash, space: _space } = self;
-        let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
-        store_pieces(relay, hash.digest128(), move || Ok(Chunk::open(&outline, &source)?)).await
-    }
-}
-
-struct FileRange {
-    file: Arc<dyn DiskFile>,
-    range: Range<u64>,
-}
-
-impl Read for FileRange {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let length = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX).min(into.len());
-        self.file.read_at(self.range.start, &mut into[..length])?;
-        self.range.start += length as u64;
-        Ok(length)
-    }
-}
-
-/// What became of a Fluent message.
-#[derive(Debug)]
-pub(super) struct Stored {
-    /// The acknowledgement that its sender waits for.
-    pub(super) ack: Option<Vec<u8>>,
-    /// Whether nothing is missing that its sender should send again.
-    pub(super) is_complete: bool,
-}
-
-/// Stores a chunk that is in memory.
-pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<Stored, Refused> {
-    let hash = xxh3_128(&message);
-    let open = move || {
-        let mut outline = Outline::default();
-        outline.feed(&message)?;
-        let source = |range: Range<u64>| -> Box<dyn Read + Send> {
-            Box::new(io::Cursor::new(message.slice(range.start as usize..range.end as usize)))
-        };
-        Ok(Chunk::open(&outline, &source)?)
-    };
-    store_pieces(relay, hash, open).await
-}
-
-/// Each piece has a key of its own, so a chunk that is sent again adds only what is missing.
-async fn store_pieces(
-    relay: &Relay,
-    hash: u128,
-    open: impl FnOnce() -> Result<Chunk, Refused> + Send + 'static,
-) -> Result<Stored, Refused> {
-    let (spool, mut charge) = (&relay.intake.spool, relay.intake.gate.empty_charge());
-    let (mut chunk, mut is_complete) = (spool.run(open).await.map_err(|why| relay.failed(why))?, true);
-    for piece in 0.. {
-        let read = spool.run(move || Ok((chunk.next_piece()?, chunk))).await.map_err(|why| relay.failed(why))?;
-        chunk = read.1;
-        let Some((body, entries)) = read.0 else { break };
-        charge.count(body.len() as u64);
-        let resent = if chunk.ack.is_some() { Resent::Chunk { hash, piece } } else { Resent::Never };
-        is_complete &= relay.store(body, entries, resent).await?.is_complete();
-    }
-    Ok(Stored { ack: chunk.ack, is_complete })
+pub(super) fn unavailable(why: impl std::fmt::Display) -> RequestError {
+    RequestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("cannot spool a large Fluent chunk: {why}"))
 }

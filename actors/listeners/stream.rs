@@ -8,10 +8,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::http::intake::Refused;
+use super::chunks::{self, Spooling, Stored};
+use super::error::RequestError;
 use super::inbox::{Batch, Flush, Inbox};
 use super::relay::{Relay, Resent};
-use super::spool::{self, Spooling, Stored};
 
 /// Stores what comes until the sender ends or `closing` does. What was read by then is stored too.
 ///
@@ -21,7 +21,7 @@ pub async fn serve(
     relay: &Relay,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     closing: impl Future<Output = ()>,
-) -> Result<(), Refused> {
+) -> Result<(), RequestError> {
     let mut connection = Connection { relay, stream, inbox: relay.inbox(), spooling: None, acknowledges: true };
     let (mut piece, mut closing) = (vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
     loop {
@@ -63,7 +63,7 @@ pub async fn serve(
     }
 }
 
-fn damaged(what: &str) -> Refused {
+fn damaged(what: &str) -> RequestError {
     ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_owned() }.into()
 }
 
@@ -79,7 +79,7 @@ struct Connection<'r, S> {
 
 impl<S: AsyncWrite + Unpin> Connection<'_, S> {
     /// Stores all that is ready.
-    async fn deliver(&mut self, flush: Flush) -> Result<(), Refused> {
+    async fn deliver(&mut self, flush: Flush) -> Result<(), RequestError> {
         let relay = self.relay;
         loop {
             if let Some(mut spooling) = self.spooling.take() {
@@ -101,7 +101,7 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), Refused> {
+    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
         let stored = match handling {
             Handling::Batched => {
                 // A failure was counted and logged. To close the connection would lose what follows it as well.
@@ -112,14 +112,14 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
                 let resent = Resent::Chunk { hash: xxh3_128(&body), piece: 0 };
                 Stored { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
             }
-            Handling::InPieces => spool::store(self.relay, body).await?,
+            Handling::InPieces => chunks::store(self.relay, body).await?,
         };
         self.answer(stored).await
     }
 
     /// Acknowledges a chunk only if it is complete. Otherwise our side of the connection is closed: some senders wait forever for an
     /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
-    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), Refused> {
+    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), RequestError> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
         let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;

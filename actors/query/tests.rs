@@ -6,8 +6,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt as _;
-use hyper::service::Service as _;
-use hyper_util::service::TowerToHyperService;
 use millpond::config::Config;
 use millpond::consensus::Role;
 use millpond::id::{Boot, Index, Key, NodeId, StoreId, Term};
@@ -37,10 +35,12 @@ use crate::site::memory::Accounts;
 use crate::site::transfers::Transfers;
 use crate::supervision::{Actor, ActorError, Own, Root, TreeHandle, TreeIdentity, spawn_root};
 
-/// Returns the query routes for a caller with full access.
-fn routes(gate: QueryGate) -> axum::Router {
-    let anybody = Arc::new(millpond::access::Identity::anybody());
-    crate::listeners::http::query::router(gate).layer(axum::Extension(anybody))
+/// Sends a GET request to the query routes as a caller with full access.
+async fn http_get(gate: &QueryGate, address: &str) -> Response {
+    let routes = crate::listeners::http::query::routes(gate.clone());
+    let request = hyper::Request::get(address).body(Body::empty()).unwrap();
+    let route = routes.resolve(request.method(), request.uri().path()).unwrap();
+    route.serve(request, Arc::new(millpond::access::Identity::anybody())).await
 }
 
 const NODE: NodeId = NodeId(1);
@@ -178,9 +178,8 @@ impl World {
 
     /// Queries all records and returns the response without reading its body.
     async fn unread(&self) -> Response<Body> {
-        let routes = TowerToHyperService::new(routes(self.gate.clone()));
         let address = "/loki/api/v1/query_range?start=0&end=1000&limit=5000&query=%7Bapp%3D%22x%22%7D";
-        routes.call(hyper::Request::get(address).body(Body::empty()).unwrap()).await.unwrap()
+        http_get(&self.gate, address).await
     }
 
     async fn tail(&self, text: &str) -> Result<Tail, QueryError> {
@@ -191,8 +190,7 @@ impl World {
 
 /// Sends a GET request to the query routes and returns the status and body.
 async fn heard(gate: &QueryGate, address: &str) -> (u16, String) {
-    let routes = TowerToHyperService::new(routes(gate.clone()));
-    let answer = routes.call(hyper::Request::get(address).body(Body::empty()).unwrap()).await.unwrap();
+    let answer = http_get(gate, address).await;
     let status = answer.status().as_u16();
     let body = answer.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())

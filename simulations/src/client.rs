@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use millpond_actors::listeners::http::guard::Whence;
+use millpond_actors::listeners::http::auth::ConnectionInfo;
 
 use crate::node::Node;
 
@@ -35,7 +35,7 @@ pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str
     }
     let request = request.body(Body::from(body)).expect("the workload makes well-formed requests");
     let answer = async {
-        let response = up.entrance.serve(request, &Whence::default()).await;
+        let response = up.entrance.serve(request, &ConnectionInfo::default()).await;
         let status = response.status();
         let end = response.headers().get("x-millpond-end-offset");
         let end = end.and_then(|end| end.to_str().ok()).and_then(|end| end.parse().ok());

@@ -16,7 +16,7 @@ use millpond_actors::boot::{BootError, Handles, Running, Store, start};
 use millpond_actors::clock::Clock;
 use millpond_actors::env::knobs::Knobs;
 use millpond_actors::env::{End, Env, Random};
-use millpond_actors::listeners::http::entrance::Entrance;
+use millpond_actors::listeners::http::server::service::HttpService;
 use millpond_actors::query::QueryGate;
 use millpond_actors::site::Site;
 use tokio::sync::{Notify, watch};
@@ -94,7 +94,7 @@ pub struct Up {
     /// Its actors' handles.
     pub site: Site,
     /// What its listener would serve.
-    pub entrance: Entrance,
+    pub entrance: HttpService,
     /// The way to its queriers.
     pub queries: QueryGate,
 }
@@ -610,7 +610,7 @@ impl Node {
         let up = Up {
             life,
             site: running.site().clone(),
-            entrance: running.entrance().clone(),
+            entrance: running.http().clone(),
             queries: running.queries().clone(),
         };
         self.watch_recovery(up.clone());

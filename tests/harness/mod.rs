@@ -20,7 +20,7 @@ use millpond_actors::client::http::{Answer, Client, Pusher, StreamBody, encode};
 use millpond_actors::client::input::Generator;
 use millpond_actors::client::local::{LocalCluster, LocalNode, Plan, wait_ready};
 use millpond_actors::client::observe::{self, ObserveError, ShardView, Source};
-use millpond_actors::listeners::http::nodes::{ClusterReport, MemberReport, NodeReport};
+use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport, NodeReport};
 use millpond_actors::tree::{ActorReport, TreeReport};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;

@@ -8,7 +8,7 @@ use clap::Args as ClapArgs;
 use millpond::id::NodeId;
 use millpond_actors::client::http::Client;
 use millpond_actors::client::local::{LocalCluster, Plan};
-use millpond_actors::listeners::http::nodes::{ClusterReport, MemberReport};
+use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

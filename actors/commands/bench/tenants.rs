@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use millpond::access::TenantLimits;
 use millpond_actors::client::http::Client;
-use millpond_actors::listeners::http::access::TenantRequest;
+use millpond_actors::listeners::http::admin::access::TenantRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use millpond::backup::{AccessEntry, LimitsPlan, Manifest, TokenEntry};
 use millpond::limits;
-use millpond_actors::listeners::http::backup::restore::Step;
+use millpond_actors::listeners::http::admin::restore::Step;
 
 use super::Target;
 use crate::commands::{NodesArgs, ask, counted};

@@ -31,7 +31,7 @@ use millpond_actors::backup::report::BackupReport;
 use millpond_actors::backup::store::Store;
 use millpond_actors::client::http::{Answer, Client, Outcome};
 use millpond_actors::client::observe::{self, ShardView};
-use millpond_actors::listeners::http::backup::restore::{STEPS, Step, StepReport, StepRequest};
+use millpond_actors::listeners::http::admin::restore::{STEPS, Step, StepReport, StepRequest};
 use millpond_actors::moment;
 use serde::Deserialize;
 

@@ -1,33 +1,55 @@
-//! Every route, and who may ask for it. A route that stands in no row is only for admins of the whole cluster.
+//! The route table. Dispatch and authorization both use it, so a route cannot exist without its required access.
 //!
-//! The rows of senders are in `endpoints`.
+//! In a path pattern, `{name}` matches one non-empty segment, `{+name}` the non-empty rest of the path, and `{*name}` the rest even if it
+//! is empty. The first matching route wins. The exception is a catch-all pattern such as `/{index}`, which has no literal segment: it
+//! applies only to its own methods, and only to paths that no other route matches.
 
-use axum::http::Method;
-use millpond::access::{Operation, REDACTED, Role};
-use millpond::limits;
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
 
-use super::endpoints::Endpoint;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use millpond::access::{Identity, Operation, Role};
+use percent_encoding::percent_decode_str;
 
-/// Who may ask.
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::body::drain;
+
+/// The access that a client needs to use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// Everybody, unasked.
-    Nothing,
-    /// As [`Need::Nothing`] where the node says so, else as [`Need::Name`].
+pub enum RequiredAccess {
+    /// No authentication.
+    Public,
+    /// [`Self::Public`] if the node sets `open_metrics`, otherwise [`Self::Authenticated`].
     Metrics,
-    /// Whoever says who he is.
-    Name,
+    /// Any authenticated client.
+    Authenticated,
     /// This role. To change the cluster, a client also needs access to all tenants and streams.
     Role(Role),
-    /// An admin, who may be restricted. The route authorizes each token or tenant that it touches.
+    /// An admin, who may be restricted. The handler authorizes each token or tenant that it touches.
     AnyAdmin,
 }
 
-impl Need {
-    /// What a request with this method must be authorized for; `None` if it needs no role.
+impl RequiredAccess {
+    pub const WRITE: Self = Self::Role(Role::Write);
+    pub const READ: Self = Self::Role(Role::Read);
+    pub const OPERATE: Self = Self::Role(Role::Operate);
+    pub const ADMIN: Self = Self::Role(Role::Admin);
+
+    /// Returns the access that a request needs. A path without a route is denied to all but unrestricted admins.
+    pub(super) fn of(route: Option<RouteMatch<'_>>) -> Self {
+        route.map_or(Self::ADMIN, |matched| matched.route.access)
+    }
+
+    /// Returns the operation to authorize for a request with this method, or `None` if no role is needed.
     pub(super) fn operation(self, method: &Method) -> Option<Operation<'static>> {
         match self {
-            Self::Nothing | Self::Metrics | Self::Name => None,
+            Self::Public | Self::Metrics | Self::Authenticated => None,
             Self::Role(role @ (Role::Write | Role::Read)) => Some(Operation::Use(role)),
             Self::Role(Role::Operate) if method.is_safe() => Some(Operation::Use(Role::Operate)),
             Self::Role(role @ (Role::Operate | Role::Admin)) => Some(Operation::ClusterWide(role)),
@@ -35,174 +57,326 @@ impl Need {
         }
     }
 
-    /// Whether a request with this method changes the cluster, its tokens or its limits.
+    /// Returns true if a request with this method changes the cluster, its tokens or its limits.
     pub(super) fn changes(self, method: &Method) -> bool {
-        !method.is_safe() && matches!(self, OPERATE | ADMIN | Self::AnyAdmin)
+        !method.is_safe() && matches!(self, Self::OPERATE | Self::ADMIN | Self::AnyAdmin)
     }
 }
 
-const READ: Need = Need::Role(Role::Read);
-const OPERATE: Need = Need::Role(Role::Operate);
-const ADMIN: Need = Need::Role(Role::Admin);
+/// The kind of traffic on a route. It selects the CORS policy, the threads and the connection slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RouteClass {
+    /// Stores records. Runs on the ingest threads, and responses are not compressed.
+    Ingest,
+    /// Reads records. Changes nothing, whatever the method.
+    Query,
+    /// Inspects or changes the node or its cluster. The only class that is served on reserved connection slots.
+    Admin,
+}
 
-/// Paths as the router has them, and what each needs. A name in braces stands for one part of a path, with a star for all that is left.
-const ROUTES: [(&str, Need); 47] = [
-    ("/", Need::Nothing),
-    ("/web/page.js", Need::Nothing),
-    ("/web/page.css", Need::Nothing),
-    ("/web/page.svg", Need::Nothing),
-    ("/api/v1/login", Need::Nothing),
-    ("/ready", Need::Nothing),
-    ("/livez", Need::Nothing),
-    ("/metrics", Need::Metrics),
-    ("/loki/api/v1/query_range", READ),
-    ("/loki/api/v1/query", READ),
-    ("/loki/api/v1/labels", READ),
-    ("/loki/api/v1/label", READ),
-    ("/loki/api/v1/label/{name}/values", READ),
-    ("/loki/api/v1/series", READ),
-    ("/loki/api/v1/tail", READ),
-    ("/loki/api/v1/index/stats", READ),
-    ("/loki/api/v1/index/volume", READ),
-    ("/loki/api/v1/index/volume_range", READ),
-    ("/loki/api/v1/detected_labels", READ),
-    ("/loki/api/v1/detected_fields", READ),
-    ("/loki/api/v1/detected_field/{name}/values", READ),
-    ("/loki/api/v1/patterns", READ),
-    ("/api/v1/shards/{shard}/records", READ),
-    ("/loki/api/v1/format_query", Need::Name),
-    ("/loki/api/v1/drilldown-limits", Need::Name),
-    ("/loki/api/v1/status/buildinfo", Need::Name),
-    ("/api/v1/status/buildinfo", Need::Name),
-    ("/api/v1/whoami", Need::Name),
-    ("/api/v1/status", OPERATE),
-    ("/api/v1/tree", OPERATE),
-    ("/api/v1/tree/{*actor}", OPERATE),
-    ("/api/v1/live", OPERATE),
-    ("/api/v1/nodes/{node}/crash", OPERATE),
-    ("/api/v1/node", OPERATE),
-    ("/api/v1/nodes", OPERATE),
-    ("/api/v1/nodes/{node}/{action}", OPERATE),
-    ("/api/v1/replicas", OPERATE),
-    ("/api/v1/replication", OPERATE),
-    ("/api/v1/rebalance", OPERATE),
-    ("/api/v1/shards", OPERATE),
-    ("/api/v1/shards/{shard}/move", OPERATE),
-    ("/api/v1/shards/{shard}/transfer-leader", OPERATE),
-    ("/api/v1/upgrade/finish", OPERATE),
-    ("/api/v1/backup", OPERATE),
-    ("/config", OPERATE),
-    ("/api/v1/tokens", Need::AnyAdmin),
-    ("/api/v1/tokens/{name}/revoke", Need::AnyAdmin),
-];
+/// Serves the requests of a route.
+pub trait Handler: Send + Sync {
+    /// Serves a request that has been authorized.
+    fn call(&self, request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response>;
 
-/// Limits of tenants: an operator sees them, an admin sets them.
-const TENANTS: &str = "/api/v1/tenants";
+    /// Formats an authentication or authorization error in the route's protocol.
+    fn reject(&self, _head: &Parts, error: RequestError) -> Response {
+        error.into_response()
+    }
+}
 
-pub(super) fn fits(pattern: &str, path: &str) -> bool {
-    let (mut parts, mut given) = (pattern.split('/'), path.split('/'));
+#[derive(Clone)]
+struct Route {
+    class: RouteClass,
+    methods: Vec<Method>,
+    path: &'static str,
+    is_catch_all: bool,
+    access: RequiredAccess,
+    handler: Arc<dyn Handler>,
+}
+
+impl fmt::Debug for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {} ({:?})", self.methods, self.path, self.access)
+    }
+}
+
+/// A table of routes, each with its methods, path pattern, required access and handler.
+#[derive(Clone, Debug, Default)]
+pub struct Routes(Vec<Route>);
+
+impl Routes {
+    /// Starts a table of routes whose handlers are async functions of `state` and the request.
+    pub fn builder<S>(class: RouteClass, state: S) -> RoutesBuilder<S> {
+        RoutesBuilder { class, state, routes: Self::default() }
+    }
+
+    /// Adds a route. Panics if the table already has one for this pattern and one of these methods.
+    pub fn add(
+        &mut self,
+        class: RouteClass,
+        methods: &[Method],
+        path: &'static str,
+        access: RequiredAccess,
+        handler: Arc<dyn Handler>,
+    ) {
+        let is_catch_all = path.split('/').skip(1).all(|segment| segment.starts_with('{'));
+        self.push(Route { class, methods: methods.to_vec(), path, is_catch_all, access, handler });
+    }
+
+    /// Appends the routes of another table. Panics on a duplicate, like [`Self::add`].
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        other.0.into_iter().for_each(|route| self.push(route));
+        self
+    }
+
+    fn push(&mut self, route: Route) {
+        let is_taken = self.methods_of(route.path).any(|method| route.methods.contains(method));
+        assert!(!is_taken, "duplicate route {route:?}");
+        self.0.push(route);
+    }
+
+    fn methods_of(&self, pattern: &'static str) -> impl Iterator<Item = &Method> {
+        self.0.iter().filter(move |route| route.path == pattern).flat_map(|route| &route.methods)
+    }
+
+    /// Returns the method, path pattern and required access of every route, with one item per method.
+    pub fn entries(&self) -> impl Iterator<Item = (&Method, &'static str, RequiredAccess)> {
+        self.0.iter().flat_map(|route| route.methods.iter().map(|method| (method, route.path, route.access)))
+    }
+
+    /// Finds the route of a request, or returns `None` if the path is unknown.
+    ///
+    /// If only the method is wrong, the match responds with 405. It then requires the access of the path's GET route for a safe method,
+    /// and that of its other route for an unsafe one, if the path has both.
+    pub fn resolve(&self, method: &Method, path: &str) -> Option<RouteMatch<'_>> {
+        let accepts = |route: &&Route| route.methods.contains(method) && matches_pattern(route.path, path);
+        let is_similar = |route: &&Route| route.methods.contains(&Method::GET) == method.is_safe();
+        let specific = || self.0.iter().filter(|route| !route.is_catch_all);
+        let on_path = || specific().filter(|route| matches_pattern(route.path, path));
+        let route = specific()
+            .find(accepts)
+            .or_else(|| on_path().find(is_similar))
+            .or_else(|| on_path().next())
+            .or_else(|| self.0.iter().find(accepts))?;
+        Some(RouteMatch { routes: self, route })
+    }
+}
+
+fn matches_pattern(pattern: &str, path: &str) -> bool {
+    let (mut expected, mut given) = (pattern.split('/'), path.split('/'));
     loop {
-        match (parts.next(), given.next()) {
+        match (expected.next(), given.next()) {
             (None, None) => return true,
             (Some(part), Some(_)) if part.starts_with("{*") => return true,
-            (Some(part), Some(given)) if part.starts_with('{') && !given.is_empty() || part == given => {}
+            (Some(part), Some(segment)) if part.starts_with("{+") => {
+                return !segment.is_empty() || given.next().is_some();
+            }
+            (Some(part), Some(segment)) if part.starts_with('{') && !segment.is_empty() || part == segment => {}
             (_, _) => return false,
         }
     }
 }
 
-/// Whether a path stands in a row here.
-pub(super) fn has_row(path: &str) -> bool {
-    ROUTES.iter().any(|(pattern, _)| fits(pattern, path))
+/// The route that matches the path of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteMatch<'r> {
+    routes: &'r Routes,
+    route: &'r Route,
 }
 
-/// Whether a path belongs to the query API.
-pub(super) fn is_for_queries(path: &str) -> bool {
-    ROUTES.iter().any(|(pattern, need)| (*need == READ || pattern.starts_with("/loki/")) && fits(pattern, path))
-}
-
-/// What a request needs.
-pub(super) fn need(method: &Method, path: &str) -> Need {
-    if let Some(endpoint) = Endpoint::at(method, path) {
-        return endpoint.need;
+impl<'r> RouteMatch<'r> {
+    pub fn class(self) -> RouteClass {
+        self.route.class
     }
-    if path == TENANTS {
-        return if method.is_safe() { OPERATE } else { Need::AnyAdmin };
+
+    /// Returns the path pattern.
+    pub fn path(self) -> &'static str {
+        self.route.path
     }
-    ROUTES.iter().find(|(pattern, _)| fits(pattern, path)).map_or(ADMIN, |(_, need)| *need)
+
+    /// Runs the handler, or responds with 405 if the route does not accept the method. The caller must have authorized the request.
+    pub(crate) fn serve(self, request: Request, identity: Arc<Identity>) -> BoxFuture<'r, Response> {
+        if self.route.methods.contains(request.method()) {
+            return self.route.handler.call(request, identity);
+        }
+        drain(request.into_body());
+        let allow = if self.route.class == RouteClass::Ingest {
+            self.route.methods.iter().map(Method::as_str).collect::<Vec<_>>().join(", ")
+        } else {
+            self.routes.methods_of(self.route.path).map(Method::as_str).collect::<Vec<_>>().join(",")
+        };
+        ready((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, allow)]).into_response()).boxed()
+    }
+
+    /// Formats an authentication or authorization error in the route's protocol.
+    pub(super) fn reject(self, head: &Parts, error: RequestError) -> Response {
+        self.route.handler.reject(head, error)
+    }
 }
 
-/// A name from a request, unless it is long enough to be a credential in any encoding.
-pub(super) fn short(name: &str) -> &str {
-    if name.len() <= limits::AUDIT_NAME_BYTES_MAX { name } else { REDACTED }
+/// Builds routes of one class that share a state. Each handler receives a clone of the state.
+#[derive(Debug)]
+pub struct RoutesBuilder<S> {
+    class: RouteClass,
+    state: S,
+    routes: Routes,
 }
 
-/// A path as the audit log keeps it. Some clients put their key into the path, so only the start of an unknown path is kept.
-pub(super) fn audited_path(method: &Method, path: &str) -> String {
-    let endpoint = Endpoint::at(method, path);
-    if endpoint.is_some_and(|endpoint| endpoint.paths.contains(&path)) {
-        return path.to_owned();
+impl<S: Clone + Send + Sync + 'static> RoutesBuilder<S> {
+    /// Adds a route for GET and HEAD.
+    #[must_use]
+    pub fn get<F>(
+        self,
+        path: &'static str,
+        access: RequiredAccess,
+        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        self.route(&[Method::GET, Method::HEAD], path, access, handler)
     }
-    let is_known = endpoint.is_some() || has_row(path) || path == TENANTS;
-    let mut parts = path.split('/').map(short);
-    let mut kept: Vec<&str> = parts.by_ref().take(if is_known { limits::AUDIT_PATH_MAX } else { 2 }).collect();
-    kept.extend(parts.next().map(|_| REDACTED));
-    kept.join("/")
+
+    #[must_use]
+    pub fn post<F>(
+        self,
+        path: &'static str,
+        access: RequiredAccess,
+        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        self.route(&[Method::POST], path, access, handler)
+    }
+
+    /// Adds a route for GET, HEAD and POST.
+    #[must_use]
+    pub fn get_or_post<F>(
+        self,
+        path: &'static str,
+        access: RequiredAccess,
+        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        self.route(&[Method::GET, Method::HEAD, Method::POST], path, access, handler)
+    }
+
+    fn route<F>(
+        mut self,
+        methods: &[Method],
+        path: &'static str,
+        access: RequiredAccess,
+        handler: impl Fn(S, Request) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output: IntoResponse> + Send + 'static,
+    {
+        let state = self.state.clone();
+        let function =
+            Box::new(move |request| handler(state.clone(), request).map(IntoResponse::into_response).boxed());
+        self.routes.add(self.class, methods, path, access, Arc::new(FnHandler { pattern: path, function }));
+        self
+    }
+
+    pub fn build(self) -> Routes {
+        self.routes
+    }
+}
+
+/// A handler that calls a function. It passes the identity and the path parameters as request extensions.
+struct FnHandler {
+    pattern: &'static str,
+    function: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+impl Handler for FnHandler {
+    fn call(&self, mut request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response> {
+        match PathParams::parse(self.pattern, request.uri().path()) {
+            Ok(params) => {
+                request.extensions_mut().insert(params);
+                request.extensions_mut().insert(identity);
+                (self.function)(request)
+            }
+            Err(error) => ready(error.into_response()).boxed(),
+        }
+    }
+}
+
+/// The names and percent-decoded values of a request's path parameters.
+#[derive(Clone, Debug)]
+struct PathParams(Vec<(&'static str, String)>);
+
+impl PathParams {
+    /// Extracts the parameters from a path that matches the pattern.
+    fn parse(pattern: &'static str, path: &str) -> Result<Self, RequestError> {
+        let segments = pattern.split('/').zip(path.splitn(pattern.split('/').count(), '/'));
+        let params = segments.filter(|(part, _)| part.starts_with('{')).map(|(part, value)| {
+            let name = part.trim_matches(['{', '*', '+', '}']);
+            let invalid = |_| RequestError::bad_request(format!("Invalid URL: Invalid UTF-8 in `{name}`"));
+            Ok((name, percent_decode_str(value).decode_utf8().map_err(invalid)?.into_owned()))
+        });
+        params.collect::<Result<_, _>>().map(Self)
+    }
+}
+
+/// Returns a percent-decoded path parameter. Panics if the route's pattern has no parameter of this name.
+pub fn path_param(request: &Request, name: &str) -> String {
+    let params = request.extensions().get::<PathParams>().map_or(&[][..], |params| &params.0);
+    params.iter().find(|(known, _)| *known == name).expect("the route's pattern has this parameter").1.clone()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-    use std::fs;
-    use std::path::Path;
+    use axum::body::Body;
+    use http_body_util::BodyExt as _;
 
     use super::*;
 
-    /// The paths that sources give a router.
-    fn served() -> BTreeSet<String> {
-        let actors = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let entries =
-            |directory: &Path| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
-        let http = entries(&actors.join("listeners/http")).flat_map(|path| entries(&path).chain([path.clone()]));
-        let texts = http
-            .filter(|path| path.is_file())
-            .chain([actors.join("boot.rs")])
-            .map(|path| fs::read_to_string(path).unwrap());
-        let quoted = |text: &str| text.split('"').next().unwrap().to_owned();
-        let routes = texts.flat_map(|text| text.split(".route(\"").skip(1).map(quoted).collect::<Vec<_>>());
-        routes.filter(|route| route.starts_with('/')).collect()
+    fn table() -> Routes {
+        let echo = |(), request: Request| ready(path_param(&request, "name"));
+        let reads = Routes::builder(RouteClass::Admin, ()).get("/one/{name}", RequiredAccess::OPERATE, echo).build();
+        let writes = Routes::builder(RouteClass::Admin, ()).post("/one/{name}", RequiredAccess::AnyAdmin, echo).post(
+            "/rest/{+name}",
+            RequiredAccess::OPERATE,
+            echo,
+        );
+        reads.merge(writes.build())
     }
 
-    #[test]
-    fn every_route_that_is_served_stands_in_a_row_and_every_row_is_served() {
-        let served = served();
-        let known: BTreeSet<String> =
-            ROUTES.iter().map(|(path, _)| (*path).to_owned()).chain([TENANTS.to_owned()]).collect();
-        assert_eq!(served.difference(&known).collect::<Vec<_>>(), Vec::<&String>::new(), "who may ask for these?");
-        assert_eq!(known.difference(&served).collect::<Vec<_>>(), Vec::<&String>::new(), "nobody serves these");
+    async fn send(method: Method, path: &str) -> Response {
+        let (routes, request) = (table(), Request::builder().method(method).uri(path).body(Body::empty()).unwrap());
+        routes.resolve(request.method(), path).unwrap().serve(request, Arc::new(Identity::anybody())).await
     }
 
-    #[test]
-    fn a_path_has_the_need_of_its_row_and_any_other_is_for_admins() {
-        let need = |path: &str| need(&Method::GET, path);
-        assert_eq!(need("/loki/api/v1/label/app/values"), READ);
-        assert_eq!(need("/loki/api/v1/label//values"), ADMIN);
-        assert_eq!(need("/api/v1/tree/shard-1/replica/crash"), OPERATE);
-        assert_eq!(need("/api/v1/shards/3/records"), READ);
-        assert_eq!(need("/api/v1/shards/3/move"), OPERATE);
-        assert_eq!((need("/ready"), need("/ready/"), need("/secret")), (Need::Nothing, ADMIN, ADMIN));
-        assert_eq!(super::need(&Method::POST, TENANTS), Need::AnyAdmin);
-        assert_eq!(need(TENANTS), OPERATE);
-    }
-
-    #[test]
-    fn the_audit_log_keeps_short_names_of_known_paths_and_the_start_of_others() {
-        let kept = |path: &str| audited_path(&Method::POST, path);
-        let export = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
-        for path in ["/api/v1/tokens/ci/revoke", "/api/v1/nodes/2/drain", TENANTS, "/logs/_bulk", "/nowhere", export] {
-            assert_eq!(kept(path), path);
+    #[tokio::test]
+    async fn path_parameters_are_percent_decoded() {
+        for (path, value) in [("/one/a%2Fb+c", "a/b+c"), ("/one/50%", "50%"), ("/rest/a/b%20c", "a/b c")] {
+            assert_eq!(send(Method::POST, path).await.into_body().collect().await.unwrap().to_bytes(), value);
         }
-        assert_eq!(kept("/v1/input/key"), "/v1/(hidden)");
-        assert_eq!(kept(&format!("/api/v1/tokens/{}/revoke", "%6d".repeat(9))), "/api/v1/tokens/(hidden)/revoke");
+        assert_eq!(send(Method::GET, "/one/%ff").await.status(), StatusCode::BAD_REQUEST);
+        assert!(["/one/", "/one/a/b", "/rest/"].iter().all(|path| table().resolve(&Method::POST, path).is_none()));
+    }
+
+    #[tokio::test]
+    async fn a_wrong_method_needs_the_access_of_the_path_and_gets_405() {
+        let response = send(Method::DELETE, "/one/a").await;
+        assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
+        assert_eq!(response.headers()[header::ALLOW], "GET,HEAD,POST");
+        let access = |method| RequiredAccess::of(table().resolve(&method, "/one/a"));
+        assert_eq!(
+            (access(Method::TRACE), access(Method::DELETE)),
+            (RequiredAccess::OPERATE, RequiredAccess::AnyAdmin)
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "duplicate route")]
+    fn a_duplicate_route_is_rejected() {
+        drop(table().merge(table()));
     }
 }

@@ -1,40 +1,46 @@
 //! The web page: the files that `actors/web` builds, from the binary. They hold no data, so everybody may have them.
 
-use axum::Router;
+use std::future::ready;
+
+use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{MethodRouter, get};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::endpoints::elasticsearch;
+use crate::listeners::http::ingest::elasticsearch;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
 /// The page runs its own script alone, talks to its own node alone, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
 base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
-/// The routes.
-pub fn router() -> Router {
-    Router::new()
-        .route("/", get(root))
-        .route("/web/page.js", file("text/javascript; charset=utf-8", include_bytes!("../../web/dist/web/page.js")))
-        .route("/web/page.css", file("text/css; charset=utf-8", include_bytes!("../../web/dist/web/page.css")))
-        .route("/web/page.svg", file("image/svg+xml", include_bytes!("../../web/dist/web/page.svg")))
+/// The path, media type and content of each file that the page loads.
+const ASSETS: [(&str, &str, &[u8]); 3] = [
+    ("/web/page.js", "text/javascript; charset=utf-8", include_bytes!("../../web/dist/web/page.js")),
+    ("/web/page.css", "text/css; charset=utf-8", include_bytes!("../../web/dist/web/page.css")),
+    ("/web/page.svg", "image/svg+xml", include_bytes!("../../web/dist/web/page.svg")),
+];
+
+pub fn routes() -> Routes {
+    let mut routes = Routes::builder(RouteClass::Admin, ()).get("/", RequiredAccess::Public, root);
+    for (path, media, bytes) in ASSETS {
+        routes =
+            routes.get(path, RequiredAccess::Public, move |(), request| ready(answer(request.headers(), media, bytes)));
+    }
+    routes.build()
 }
 
 /// Clients of Elasticsearch ask here whom they are talking to.
-async fn root(asked: HeaderMap) -> Response {
+async fn root((): (), request: Request) -> Response {
+    let asked = request.headers();
     // Java asks for `text/html` too where it is told nothing, but not for XHTML.
     let accepted = asked.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let response = if accepted == "text/html" || accepted.contains("application/xhtml+xml") {
-        answer(&asked, "text/html; charset=utf-8", include_bytes!("../../web/dist/index.html"))
+        answer(asked, "text/html; charset=utf-8", include_bytes!("../../web/dist/index.html"))
     } else {
         elasticsearch::about()
     };
     ([(header::VARY, "accept")], response).into_response()
-}
-
-fn file(media: &'static str, bytes: &'static [u8]) -> MethodRouter {
-    get(async move |asked: HeaderMap| answer(&asked, media, bytes))
 }
 
 /// A browser asks each time whether its copy is still good, so an upgrade shows with the next reload.

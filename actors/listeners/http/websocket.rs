@@ -18,8 +18,8 @@ use millpond::access::AccessError;
 use millpond::limits;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::intake::Refused;
-use super::pass::Pass;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::credentials::Credentials;
 
 /// The subprotocol that a node chooses where it is offered.
 const PROTOCOL: &str = "millpond";
@@ -39,18 +39,18 @@ pub(super) fn unpack_headers(headers: &mut HeaderMap) {
 }
 
 /// A request for a WebSocket that is not answered yet.
-pub(super) struct Opening {
+pub(super) struct PendingWebSocket {
     upgrade: WebSocketUpgrade,
-    pass: Pass,
+    pass: Credentials,
 }
 
-impl Opening {
+impl PendingWebSocket {
     /// Refuses a request that is none; `what` names the route for it.
-    pub(super) async fn of(request: &mut Request, what: &str) -> Result<Self, Refused> {
-        let pass = request.extensions_mut().remove::<Pass>().ok_or(AccessError::Nobody)?;
+    pub(super) async fn of(request: &mut Request, what: &str) -> Result<Self, RequestError> {
+        let pass = request.extensions_mut().remove::<Credentials>().ok_or(AccessError::Nobody)?;
         let upgrade = request.extract_parts::<WebSocketUpgrade>().await;
         let upgrade =
-            upgrade.map_err(|error| Refused::new(error.status(), format!("{what} is a WebSocket: {error}")))?;
+            upgrade.map_err(|error| RequestError::new(error.status(), format!("{what} is a WebSocket: {error}")))?;
         let most = limits::SOCKET_MESSAGE_BYTES_MAX;
         let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);
         Ok(Self { upgrade, pass })

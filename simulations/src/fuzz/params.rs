@@ -10,8 +10,7 @@ use millpond::query::merge::Gather;
 use millpond::query::overview::{FieldParameters, VolumeParameters};
 use millpond::query::plan::{self, Direction, Query, RangeParameters, ShardRequest, StreamsWant};
 use millpond::query::time::{parse_duration, parse_time};
-use millpond_actors::listeners::http::params::Params;
-use millpond_actors::listeners::http::shards::parse_shard;
+use millpond_actors::listeners::http::common::params::{Params, parse_shard};
 use millpond_actors::moment;
 
 use super::pen::Pen;

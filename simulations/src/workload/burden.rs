@@ -10,7 +10,7 @@ use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
-use millpond_actors::listeners::http::guard::Whence;
+use millpond_actors::listeners::http::auth::ConnectionInfo;
 use tokio::time::{sleep, timeout};
 
 use super::{Workload, range};
@@ -59,7 +59,7 @@ impl Burdener {
 /// Sends a request, reads so many pieces of its answer, and leaves after a while whatever there is.
 async fn bear(up: &Up, request: Request<Body>, pieces: u64, patience: Duration) {
     let reading = async {
-        let mut answer = up.entrance.serve(request, &Whence::default()).await;
+        let mut answer = up.entrance.serve(request, &ConnectionInfo::default()).await;
         for _ in 0..pieces {
             if answer.frame().await.is_none() {
                 return;

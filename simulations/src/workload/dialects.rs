@@ -57,7 +57,8 @@ pub(super) async fn send(dialect: Dialect, node: &Node, body: Bytes) -> Option<A
     let up = node.up()?;
     let framing = if dialect == Dialect::Syslog { Framing::Syslog } else { Framing::Forward };
     let preset = Preset { labels: LABELS.map(str::to_owned).into(), ..Preset::default() };
-    let (relay, mut acks) = (Relay::new(up.entrance.intake()?.clone(), framing, SINGLE_TENANT, preset), Vec::new());
+    let (relay, mut acks) =
+        (Relay::new(up.entrance.ingest_handler().clone(), framing, SINGLE_TENANT, preset), Vec::new());
     // A node outside the cluster holds syslog for good. Two such attempts must fit into the time after the last fault.
     let serving = tokio::time::timeout(
         millpond::limits::INGEST_DEADLINE,

@@ -206,7 +206,7 @@ impl Sender {
     async fn connect(&mut self, node: &Node, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
         let up = node.up()?;
         let tenant = if self.kind == Kind::ForwardCrowded { CROWDED } else { ROOMY };
-        let relay = Relay::new(up.entrance.intake()?.clone(), self.kind.framing(), tenant, Preset::default());
+        let relay = Relay::new(up.entrance.ingest_handler().clone(), self.kind.framing(), tenant, Preset::default());
         let ((incoming, mut outgoing), mut response) = (simplex(CONNECTION_BYTES), Vec::new());
         let gap = Duration::from_millis(self.dice.scaled(1, 200));
         let writing = async {

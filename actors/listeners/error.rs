@@ -1,0 +1,131 @@
+//! The error of a client's request, shared by HTTP and the stream listeners.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use millpond::access::AccessError;
+use millpond::class::Class;
+use millpond::limits;
+use millpond::protocol::{ProtocolError, Verdict as Judgement};
+use millpond::query::QueryError;
+
+use crate::audit::Did;
+
+/// Why a request was refused before an ingester saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestError {
+    /// The status of the answer.
+    pub status: StatusCode,
+    /// Why, in words.
+    pub why: String,
+    /// After how many seconds it may be sent again, where that is known.
+    pub retry_after: Option<u64>,
+}
+
+impl RequestError {
+    pub(crate) fn new(status: StatusCode, why: impl ToString) -> Self {
+        Self { status, why: millpond::access::redact(&why.to_string()), retry_after: None }
+    }
+
+    pub(crate) fn bad_request(why: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, why)
+    }
+
+    /// Whether the same request may be stored when it is sent again.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.status.is_server_error()
+            || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
+    }
+
+    /// Seconds that its client is asked to wait.
+    pub(crate) fn wait(&self) -> Option<u64> {
+        let waits = matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+        waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
+    }
+
+    /// Adds the headers that tell its client what to do.
+    pub(crate) fn advise(&self, headers: &mut HeaderMap) {
+        headers.extend(self.wait().map(|seconds| (header::RETRY_AFTER, seconds.into())));
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"millpond\""));
+        }
+    }
+}
+
+impl From<ProtocolError> for RequestError {
+    fn from(error: ProtocolError) -> Self {
+        let retry_after = if let ProtocolError::TooFast { seconds } = &error { Some(*seconds) } else { None };
+        Self { retry_after, ..Self::new(status_of(&error), error) }
+    }
+}
+
+pub(super) fn status_of(error: &ProtocolError) -> StatusCode {
+    match error.verdict() {
+        Judgement::Malformed => StatusCode::BAD_REQUEST,
+        Judgement::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Judgement::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        Judgement::TooFast => StatusCode::TOO_MANY_REQUESTS,
+        Judgement::NoRoom => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+impl From<AccessError> for RequestError {
+    fn from(error: AccessError) -> Self {
+        let status = if error.class() == Class::Retry {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else if error.is_of_login() {
+            StatusCode::UNAUTHORIZED
+        } else if error.is_of_request() {
+            StatusCode::BAD_REQUEST
+        } else {
+            StatusCode::FORBIDDEN
+        };
+        Self::new(status, error)
+    }
+}
+
+impl From<QueryError> for RequestError {
+    fn from(error: QueryError) -> Self {
+        let status = match &error {
+            QueryError::Parse { .. }
+            | QueryError::Parameter { .. }
+            | QueryError::LogsAtInstant
+            | QueryError::TooManyPoints { .. }
+            | QueryError::TooManyRecords { .. }
+            | QueryError::TooManySeries { .. }
+            | QueryError::TooManyNumbers { .. }
+            | QueryError::Pipeline { .. }
+            | QueryError::ManyToMany { .. }
+            | QueryError::ManyToOne
+            | QueryError::GroupingNotUnique
+            | QueryError::SameLabels { .. }
+            | QueryError::Memory { .. }
+            | QueryError::AnswerTooLarge { .. } => StatusCode::BAD_REQUEST,
+            QueryError::Removed { .. } => StatusCode::GONE,
+            QueryError::TooManyTails { .. } | QueryError::TooManyQueries { .. } | QueryError::Busy { .. } => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
+            QueryError::Damaged { .. } | QueryError::Storage { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+            QueryError::Codec { .. }
+            | QueryError::Unavailable { .. }
+            | QueryError::NoRoom { .. }
+            | QueryError::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
+            QueryError::Deadline => StatusCode::GATEWAY_TIMEOUT,
+        };
+        Self::new(status, error)
+    }
+}
+
+/// Responds with the message as plain text, and attaches it for the audit log.
+impl IntoResponse for RequestError {
+    fn into_response(self) -> Response {
+        let mut response = Response::new(Body::from(format!("{}\n", self.why)));
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        self.advise(headers);
+        response.extensions_mut().insert(Did(self.why.into()));
+        response
+    }
+}

@@ -1,0 +1,185 @@
+//! `/api/v1/tokens`, `/api/v1/tenants` and `/api/v1/whoami`: who may do what, and how much.
+//!
+//! A token is shown once, in the answer to the request that makes it. The cluster keeps its hash.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use millpond::access::{AccessError, Grant, Identity, Operation, Role, TenantLimits, Token};
+use millpond::cluster::Command;
+use millpond::limits;
+use millpond::matcher::Matcher;
+use millpond::query::parser::parse_selector;
+use millpond::query::pattern::StreamPattern;
+use millpond::query::tenant_label::TENANT_LABEL;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::cluster::carry;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::caller_identity;
+use crate::listeners::http::common::body::read_json;
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::moment;
+use crate::secrets;
+use crate::site::Site;
+
+/// What a token is to allow.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct TokenRequest {
+    /// Its name.
+    pub name: String,
+    /// What its holder may do.
+    pub roles: BTreeSet<Role>,
+    /// With whose records; none: with everybody's.
+    #[serde(default)]
+    pub tenants: BTreeSet<String>,
+    /// Which streams it sees, as in LogQL; none: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub select: Option<String>,
+    /// For how many seconds it is good; none: until it is revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_in: Option<u64>,
+}
+
+/// A token that was given out.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct TokenReport {
+    /// Its name.
+    pub name: String,
+    /// What its holder may do.
+    pub roles: BTreeSet<Role>,
+    /// With whose records; none: with everybody's.
+    pub tenants: BTreeSet<String>,
+    /// Which streams it sees, as in LogQL; none: all.
+    pub select: Option<String>,
+    /// When it was made, RFC 3339.
+    pub created: Option<String>,
+    /// When it ends; none: when it is revoked.
+    pub expires: Option<String>,
+    /// The token itself; only in the answer to the request that makes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+}
+
+/// Limits for one tenant, or none any more.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantRequest {
+    /// It.
+    pub tenant: String,
+    /// What it may use; none: what everybody may.
+    pub limits: Option<TenantLimits>,
+}
+
+pub fn routes(site: Site) -> Routes {
+    Routes::builder(RouteClass::Admin, site)
+        .get("/api/v1/tokens", RequiredAccess::AnyAdmin, tokens)
+        .post("/api/v1/tokens", RequiredAccess::AnyAdmin, create)
+        .post("/api/v1/tokens/{name}/revoke", RequiredAccess::AnyAdmin, revoke)
+        .get("/api/v1/tenants", RequiredAccess::OPERATE, tenants)
+        .post("/api/v1/tenants", RequiredAccess::AnyAdmin, limit)
+        .get("/api/v1/whoami", RequiredAccess::Authenticated, whoami)
+        .build()
+}
+
+fn selector(matchers: &[Matcher]) -> Option<String> {
+    let written: Vec<String> = matchers.iter().map(Matcher::to_string).collect();
+    (!written.is_empty()).then(|| format!("{{{}}}", written.join(", ")))
+}
+
+impl TokenReport {
+    fn of(name: &str, grant: &Grant) -> Self {
+        let Grant { roles, tenants, matchers } = grant.clone();
+        let (select, name) = (selector(&matchers), name.to_owned());
+        Self { name, roles, tenants, select, created: None, expires: None, token: None }
+    }
+
+    fn of_token(Token { name, grant, created, expires }: &Token) -> Self {
+        let (created, expires) = (Some(moment::format(*created)), expires.map(moment::format));
+        Self { created, expires, ..Self::of(name, grant) }
+    }
+}
+
+impl TokenRequest {
+    fn token(self, now: i64) -> Result<Token, RequestError> {
+        let matchers = self.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
+        StreamPattern::new(&matchers)?;
+        let sees = self.roles.contains(&Role::Read);
+        if self.select.is_some() && (matchers.is_empty() || !sees || self.roles.contains(&Role::Admin)) {
+            return Err(RequestError::bad_request(
+                "`select` narrows what a token with the role read sees, and an admin sees everything",
+            ));
+        }
+        if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
+            return Err(RequestError::bad_request(
+                "`select` sees only stored labels, not `__tenant_id__`: name the token's tenants instead",
+            ));
+        }
+        let life =
+            self.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
+        let grant = Grant { roles: self.roles, tenants: self.tenants, matchers };
+        Ok(Token { name: self.name, grant, created: now, expires: life.map(|life| now.saturating_add(life)) })
+    }
+}
+
+/// Has a command carried out, if the identity may propose it.
+async fn carry_as(site: &Site, identity: &Identity, command: Command) -> Result<Response, RequestError> {
+    // What a restricted admin may do depends on the tokens and limits that exist, so it is not judged by an old state.
+    if identity.grant.is_restricted() {
+        timeout(limits::CATCH_UP_WAIT, site.board.catch_up()).await.map_err(|_| AccessError::Stale)?;
+    }
+    let cluster = site.board.cluster().borrow().clone();
+    identity.authorize(cluster.operation(&command))?;
+    carry(site, command, &[]).await
+}
+
+async fn tokens(site: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let cluster = site.board.cluster().borrow().clone();
+    let is_shown = |token: &&Token| identity.authorize(Operation::ManageToken(Some(token))).is_ok();
+    let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(TokenReport::of_token).collect();
+    tokens.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(json(StatusCode::OK, &tokens))
+}
+
+async fn create(site: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let token = read_json::<TokenRequest>(request).await?.token(site.env.clock.now())?;
+    let secret = secrets::token().map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
+    let mut report = TokenReport::of_token(&token);
+    let done = carry_as(&site, &identity, Command::CreateToken { hash: secrets::hash(&secret), token }).await?;
+    report.token = Some(secret);
+    let mut response = json(StatusCode::OK, &report);
+    response.extensions_mut().extend(done.extensions().clone());
+    Ok(response)
+}
+
+async fn revoke(site: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let name = path_param(&request, "name");
+    carry_as(&site, &identity, Command::RevokeToken { name }).await
+}
+
+async fn tenants(site: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let cluster = site.board.cluster().borrow().clone();
+    let is_shown = |(tenant, _): &(&String, &TenantLimits)| identity.authorize(Operation::SeeLimits(tenant)).is_ok();
+    Ok(json(StatusCode::OK, &cluster.access().tenants().iter().filter(is_shown).collect::<BTreeMap<_, _>>()))
+}
+
+async fn limit(site: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let TenantRequest { tenant, limits } = read_json(request).await?;
+    carry_as(&site, &identity, Command::SetTenant { tenant, limits }).await
+}
+
+async fn whoami(_: Site, request: Request) -> Result<Response, RequestError> {
+    let identity = caller_identity(&request)?;
+    let expires = identity.expires.map(moment::format);
+    Ok(json(StatusCode::OK, &TokenReport { expires, ..TokenReport::of(&identity.name, &identity.grant) }))
+}

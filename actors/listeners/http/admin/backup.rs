@@ -1,0 +1,49 @@
+//! `GET /api/v1/backup`: what this node knows of backups. `POST /api/v1/backup`: make one; 202 with its id as soon as it
+//! began, 409 while another is being made here. What comes of it is seen in the report.
+
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use millpond::config::StoreUrl;
+use millpond::limits;
+
+use crate::backup::report::{BackupBegun, BackupRequest};
+use crate::backup::{Backups, BeginRefusal};
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+
+pub fn routes(backups: Backups) -> Routes {
+    Routes::builder(RouteClass::Admin, backups)
+        .get("/api/v1/backup", RequiredAccess::OPERATE, report)
+        .post("/api/v1/backup", RequiredAccess::OPERATE, begin)
+        .build()
+}
+
+async fn report(backups: Backups, _: Request) -> Response {
+    json(StatusCode::OK, &backups.report())
+}
+
+async fn begin(backups: Backups, mut request: Request) -> Response {
+    DefaultBodyLimit::max(2 * limits::BACKUP_URL_BYTES_MAX).apply(&mut request);
+    let body = match Bytes::from_request(request, &()).await {
+        Ok(body) => body,
+        Err(rejection) => return rejection.into_response(),
+    };
+    let refused = |status: StatusCode, why: String| (status, format!("{why}\n")).into_response();
+    let request: BackupRequest = match serde_json::from_slice(&body) {
+        Ok(request) => request,
+        Err(error) => return refused(StatusCode::BAD_REQUEST, format!("expected {{\"url\": \"...\"}}: {error}")),
+    };
+    let url = match StoreUrl::try_from(request.url) {
+        Ok(url) => url,
+        Err(why) => return refused(StatusCode::BAD_REQUEST, why),
+    };
+    match backups.begin(url).await {
+        Ok(id) => json(StatusCode::ACCEPTED, &BackupBegun { id }),
+        Err(refusal @ BeginRefusal::Running(_)) => refused(StatusCode::CONFLICT, refusal.to_string()),
+        Err(refusal @ (BeginRefusal::NotFormed | BeginRefusal::Restarted)) => {
+            refused(StatusCode::SERVICE_UNAVAILABLE, refusal.to_string())
+        }
+    }
+}

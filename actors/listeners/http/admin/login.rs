@@ -1,0 +1,40 @@
+//! `/api/v1/login`: how a person signs in to the web page. Everybody may ask.
+//!
+//! GET says whether that is needed, and at which issuers it can be done. POST redeems what an issuer gave to the browser: the page talks to
+//! its node alone, and a client secret stays here. The node keeps no session.
+
+use axum::extract::Request;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+use millpond::class::Class;
+use millpond::limits;
+
+use crate::issuers::Issuers;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::NeedsToken;
+use crate::listeners::http::common::body::read_json_limited;
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+
+pub fn routes(issuers: Issuers) -> Routes {
+    Routes::builder(RouteClass::Admin, issuers)
+        .get("/api/v1/login", RequiredAccess::Public, ways)
+        .post("/api/v1/login", RequiredAccess::Public, redeem)
+        .build()
+}
+
+async fn ways(issuers: Issuers, request: Request) -> Response {
+    let needs_token = request.extensions().get::<NeedsToken>().is_none_or(|needs| needs.0);
+    json(StatusCode::OK, &serde_json::json!({ "needs_token": needs_token, "providers": issuers.providers() }))
+}
+
+async fn redeem(issuers: Issuers, request: Request) -> Result<Response, RequestError> {
+    let grant = read_json_limited(request, limits::SIGN_IN_BYTES_MAX).await?;
+    let tokens = issuers.redeem(grant).await.map_err(|error| {
+        let is_passing = error.class() == Class::Retry;
+        RequestError::new(if is_passing { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST }, error)
+    })?;
+    let mut response = json(StatusCode::OK, &tokens);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}

@@ -1,0 +1,11 @@
+//! The admin endpoints: status, cluster changes, tokens and tenants, backups, and sign-in.
+
+pub mod access;
+pub mod backup;
+pub mod cluster;
+pub mod live;
+pub mod login;
+pub mod nodes;
+pub mod ops;
+pub mod restore;
+pub mod shards;

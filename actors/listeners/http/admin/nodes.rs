@@ -1,0 +1,520 @@
+//! `GET /api/v1/node`, `/api/v1/nodes`, `/api/v1/replicas` and `/api/v1/rebalance`: this node, the cluster as this node sees
+//! it, how every replica of this node stands, and which moves should begin.
+//!
+//! `GET /livez` needs no credentials. With `?format=json` a node that belongs to no cluster also says who it is: it knows no tokens yet,
+//! so this is how `node add` and `node replace` can ask it.
+//!
+//! They answer from what the node has at hand, also before it belongs to a cluster, and change nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use millpond::cluster::{Cluster, Member, Upgrade};
+use millpond::id::{Boot, Level, NodeId, ReplicaId, ShardId};
+use millpond::limits;
+use millpond::placement::{MemberState, Move, Wish};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::board::Standing;
+use crate::links::{PeerReport, PeerState};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::common::urls::node_url;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::live::peers;
+use crate::metadata::placer;
+use crate::metadata::placer::plan::Stage;
+use crate::metadata::{self, Greeting};
+use crate::site::Site;
+use crate::site::copies::{CopyKind, CopyReport};
+
+/// This node, as `GET /api/v1/node` answers it. Stores and clusters are 32 hexadecimal digits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// Its number.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The version of its binary.
+    pub version: String,
+    /// Its data folder.
+    pub store: String,
+    /// The life of its process.
+    pub boot: Boot,
+    /// Where its peers reach it.
+    pub address: String,
+    /// Where clients reach it.
+    pub http: String,
+    /// Its zone; empty: none.
+    pub zone: String,
+    /// The cluster it belongs to.
+    pub cluster: Option<String>,
+    /// `forming`: it waits for its peers; `outside`: a cluster is there that does not have its store on the roll;
+    /// `member`: it belongs to a cluster.
+    pub phase: String,
+    /// What it waits for and what to do about it.
+    pub waits: Option<String>,
+    /// `active`, `draining` or `removed`, once it has itself learned that it is a member.
+    pub state: Option<String>,
+}
+
+/// What a cluster must know of a node to let it join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    /// Its number.
+    pub node: NodeId,
+    /// Its data directory.
+    pub store: String,
+    /// Where its peers reach it.
+    pub address: String,
+    /// Its zone; empty: none.
+    pub zone: String,
+    /// What it waits for.
+    pub waits: Option<String>,
+}
+
+/// How far a node has joined its cluster, as `GET /livez?format=json` tells everybody.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "membership", rename_all = "kebab-case")]
+pub enum Membership {
+    /// It belongs to no cluster.
+    None(Applicant),
+    /// It belongs to a cluster, and has not yet read the entry that says so.
+    Joining,
+    /// It follows its cluster.
+    Member,
+}
+
+impl NodeReport {
+    /// The part that a cluster needs to let the node join.
+    pub fn applicant(self) -> Applicant {
+        let Self { node, store, address, zone, waits, .. } = self;
+        Applicant { node, store, address, zone, waits }
+    }
+
+    /// The part that everybody may know.
+    pub fn membership(self) -> Membership {
+        match (&self.cluster, &self.state) {
+            (None, _) => Membership::None(self.applicant()),
+            (Some(_), None) => Membership::Joining,
+            (Some(_), Some(_)) => Membership::Member,
+        }
+    }
+}
+
+/// The cluster as one node sees it, as `GET /api/v1/nodes` answers it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterReport {
+    /// Which node sees it so.
+    pub seen_from: NodeId,
+    /// The cluster; none before it is formed.
+    pub cluster: Option<String>,
+    /// The version of the shard map.
+    pub epoch: u64,
+    /// Copies that each shard shall have.
+    pub copies: u32,
+    /// Its nodes, those that were removed among them.
+    pub nodes: Vec<MemberReport>,
+    /// The moves under way.
+    pub moves: Vec<MoveReport>,
+    /// How far an upgrade is.
+    #[serde(default)]
+    pub upgrade: UpgradeReport,
+}
+
+/// How far the upgrade of a cluster is. Builds that have no levels leave it out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeReport {
+    /// The level of the cluster: what its nodes may write and send.
+    pub level: Level,
+    /// The newest level that the node knows which was asked.
+    pub newest: Level,
+    /// What must happen before the upgrade can be finished, one node each.
+    pub waits: Vec<String>,
+}
+
+impl UpgradeReport {
+    /// Of this upgrade.
+    pub fn of(upgrade: &Upgrade) -> Self {
+        let waits = upgrade.waits.iter().map(|(node, known)| match known {
+            Some(_) => format!("node {node} runs an older build"),
+            None => format!("node {node} is not connected"),
+        });
+        Self { level: upgrade.level, newest: upgrade.newest, waits: waits.collect() }
+    }
+
+    /// What is to be done to finish it; `None` where there is nothing.
+    pub fn unfinished(&self) -> Option<String> {
+        let Self { level, newest, waits } = self;
+        let next = if waits.is_empty() {
+            "run `millpond upgrade finish`, after which no node can go back".to_owned()
+        } else {
+            waits.join(", ")
+        };
+        (level < newest).then(|| format!("level {level} of {newest}: {next}"))
+    }
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberReport {
+    /// Its number.
+    pub node: NodeId,
+    /// Its name, where the configuration of the node that was asked has it.
+    pub name: Option<String>,
+    /// `active`, `draining` or `removed`.
+    pub state: String,
+    /// Its zone; empty: none.
+    pub zone: String,
+    /// Where its peers reach it.
+    pub address: String,
+    /// Where clients reach it, if known.
+    pub url: Option<String>,
+    /// Its data folder.
+    pub store: String,
+    /// Shards of which it holds a replica that votes.
+    pub replicas: usize,
+    /// Shards of which it held one that was lost with its store and not moved yet.
+    pub lost: usize,
+    /// Shards of which a replica is on its way to it.
+    pub joining: usize,
+    /// Shards that it leads.
+    pub leads: usize,
+    /// Whether its replica of the metadata group votes; otherwise it follows.
+    pub votes: bool,
+    /// `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
+    pub link: String,
+    /// Why it is not connected.
+    pub reason: Option<String>,
+    /// Milliseconds by which its clock is ahead of those of the other nodes, less than 0 where it is behind.
+    #[serde(default)]
+    pub clock_ahead_ms: i64,
+    /// The empty data folder that it has come back with. It waits until that is put in the place of `store`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_store: Option<String>,
+}
+
+impl MemberReport {
+    /// What is wrong with its clock, in words; `None` where it is about right.
+    pub fn clock_trouble(&self) -> Option<String> {
+        let off = Duration::from_millis(self.clock_ahead_ms.unsigned_abs());
+        let side = if self.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
+        (off >= limits::CLOCK_TROUBLE).then(|| {
+            format!(
+                "its clock is {} s {side} those of the other nodes; set it, and keep it right with NTP",
+                off.as_secs()
+            )
+        })
+    }
+
+    /// Whether nothing is left on it that a removal would lose.
+    pub fn is_empty(&self) -> bool {
+        self.replicas == 0 && self.lost == 0 && self.joining == 0 && !self.votes
+    }
+}
+
+/// A move under way.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveReport {
+    /// Its number.
+    pub id: u64,
+    /// The group, such as `shard-3` or `metadata`.
+    pub shard: String,
+    /// Whose replica goes.
+    pub from: Option<NodeId>,
+    /// Where a replica comes.
+    pub to: Option<NodeId>,
+    /// What for.
+    pub why: String,
+    /// How far it is, in words, as the node knows that leads the metadata group.
+    pub stage: String,
+    /// The same for programs; none where that node does not say.
+    #[serde(default)]
+    pub step: Option<Stage>,
+    /// Bytes and rate, while a snapshot is copied.
+    #[serde(default)]
+    pub copy: Option<CopyReport>,
+}
+
+/// A move that should begin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WishReport {
+    /// The group, such as `shard-3` or `metadata`.
+    pub shard: String,
+    /// Whose replica would go.
+    pub from: Option<NodeId>,
+    /// Where a replica would come.
+    pub to: Option<NodeId>,
+    /// What for.
+    pub why: String,
+}
+
+/// What these routes answer from.
+#[derive(Clone, Debug)]
+struct NodesState {
+    /// The node's handles.
+    site: Site,
+    /// What the node says of itself.
+    greeting: watch::Receiver<Arc<Greeting>>,
+}
+
+pub fn routes(site: Site, greeting: watch::Receiver<Arc<Greeting>>) -> Routes {
+    Routes::builder(RouteClass::Admin, NodesState { site, greeting })
+        .get("/livez", RequiredAccess::Public, alive)
+        .get("/api/v1/node", RequiredAccess::OPERATE, node)
+        .get("/api/v1/nodes", RequiredAccess::OPERATE, nodes)
+        .get("/api/v1/replicas", RequiredAccess::OPERATE, replicas)
+        .get("/api/v1/rebalance", RequiredAccess::OPERATE, rebalance)
+        .build()
+}
+
+async fn alive(state: NodesState, request: Request) -> Response {
+    let query = request.uri().query();
+    if query.is_some_and(|query| query.split('&').any(|pair| pair == "format=json")) {
+        return json(StatusCode::OK, &node_report(&state).membership());
+    }
+    "ok\n".into_response()
+}
+
+async fn node(state: NodesState, _: Request) -> Response {
+    json(StatusCode::OK, &node_report(&state))
+}
+
+fn node_report(NodesState { site, greeting }: &NodesState) -> NodeReport {
+    let greeting = greeting.borrow().clone();
+    let (id, config) = (site.env.node, &site.config);
+    let member = config.cluster.node(id);
+    let waits = greeting.waits();
+    let phase = match (greeting.cluster(), waits) {
+        (Some(_), _) => "member",
+        (None, Some(waits)) if waits.outside => "outside",
+        (None, _) => "forming",
+    };
+    let cluster = site.board.cluster().borrow().clone();
+    let known = cluster.members().get(&id).filter(|member| member.store == site.store);
+    NodeReport {
+        node: id,
+        name: config.node.name.to_string(),
+        version: site.build.version.clone(),
+        store: site.store.to_string(),
+        boot: site.env.boot,
+        address: member.map_or_else(String::new, |member| member.peer.to_string()),
+        http: metadata::http(site),
+        zone: member.and_then(|member| member.zone.as_ref()).map_or_else(String::new, ToString::to_string),
+        cluster: greeting.cluster().map(|cluster| cluster.to_string()),
+        phase: phase.to_owned(),
+        waits: waits.map(|waits| waits.why.clone()),
+        state: known.map(|member| member.state.to_string()),
+    }
+}
+
+async fn replicas(NodesState { site, .. }: NodesState, _: Request) -> Response {
+    let standings: Vec<Standing> =
+        site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA)).collect();
+    json(StatusCode::OK, &standings)
+}
+
+async fn rebalance(NodesState { site, .. }: NodesState, _: Request) -> Response {
+    let Some(plan) = placer::plan(&site).await else {
+        return RequestError::new(StatusCode::SERVICE_UNAVAILABLE, placer::NO_PLAN).into_response();
+    };
+    let report = |wish: Wish| WishReport {
+        shard: wish.shard.to_string(),
+        from: wish.remove,
+        to: wish.add,
+        why: wish.why.to_string(),
+    };
+    json(StatusCode::OK, &plan.wishes.into_iter().map(report).collect::<Vec<_>>())
+}
+
+async fn nodes(NodesState { site, .. }: NodesState, _: Request) -> Response {
+    json(StatusCode::OK, &cluster_report(&site).await)
+}
+
+/// The cluster as this node sees it.
+pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
+    let cluster = site.board.cluster().borrow().clone();
+    let links: BTreeMap<NodeId, PeerReport> = site.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
+    let leaders: Vec<NodeId> = (0..site.board.shards()).filter_map(|shard| site.board.leader(ShardId(shard))).collect();
+    let ahead = site.board.clocks_ahead(site.env.clock.now());
+    let report = |(&id, member): (&NodeId, &Member)| {
+        let (link, reason) =
+            if id == site.env.node { ("self", None) } else { links.get(&id).map_or(("none", None), link) };
+        MemberReport {
+            name: site.config.cluster.node(id).map(|member| member.name.to_string()),
+            url: node_url(site, id),
+            new_store: site.board.blank(id).filter(|store| *store != member.store).map(|store| store.to_string()),
+            link: link.to_owned(),
+            reason,
+            clock_ahead_ms: ahead.get(&id).copied().unwrap_or_default() / 1_000_000,
+            leads: leaders.iter().filter(|leader| **leader == id).count(),
+            ..member_report(&cluster, id, member)
+        }
+    };
+    // A node that is outside has not heard the level of the cluster.
+    let upgrade = cluster.identity().map(|_| UpgradeReport::of(&cluster.upgrade(&site.board.levels())));
+    ClusterReport {
+        seen_from: site.env.node,
+        cluster: cluster.identity().map(|cluster| cluster.to_string()),
+        epoch: cluster.shards().epoch.0,
+        copies: cluster.copies(),
+        nodes: cluster.members().iter().map(report).collect(),
+        moves: move_reports(site, &cluster).await,
+        upgrade: upgrade.unwrap_or_default(),
+    }
+}
+
+/// The moves under way. The leader of the metadata group knows their stages, and the node that a replica comes to knows the bytes.
+async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
+    if cluster.moves().is_empty() {
+        return Vec::new();
+    }
+    let plan = &placer::plan(site).await.unwrap_or_default();
+    let report = |under_way: Move| async move {
+        let (shard, step) = (under_way.shard.to_string(), plan.stages.get(&under_way.id).cloned());
+        let to = under_way.add.map(|seat| seat.node);
+        let copies = match to.filter(|_| step == Some(Stage::Copying)) {
+            Some(to) => peers::copies(site, to).await,
+            None => Vec::new(),
+        };
+        let unknown = || "not known: the node that leads the metadata group does not say".to_owned();
+        MoveReport {
+            id: under_way.id.0,
+            from: under_way.remove.map(|seat| seat.node),
+            to,
+            why: under_way.why.to_string(),
+            stage: step.as_ref().map_or_else(unknown, ToString::to_string),
+            step,
+            copy: copies.into_iter().find(|copy| copy.shard == shard && copy.kind == CopyKind::Snapshot),
+            shard,
+        }
+    };
+    join_all(cluster.moves().values().copied().map(report)).await
+}
+
+/// What the cluster itself says of a node.
+fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberReport {
+    let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
+    let (lost, held): (Vec<ReplicaId>, Vec<ReplicaId>) =
+        placed.copied().partition(|replica| cluster.lost().contains(replica));
+    let joins =
+        |under_way: &&Move| under_way.shard != ShardId::METADATA && under_way.add.is_some_and(|seat| seat.node == node);
+    let metadata = cluster.moves().get(&ShardId::METADATA).and_then(|under_way| under_way.add);
+    MemberReport {
+        node,
+        name: None,
+        state: member.state.to_string(),
+        zone: member.zone.clone(),
+        address: member.address.clone(),
+        url: None,
+        store: member.store.to_string(),
+        replicas: held.len(),
+        lost: lost.len(),
+        joining: cluster.moves().values().filter(joins).count(),
+        leads: 0,
+        votes: member.state != MemberState::Removed
+            && (cluster.metadata().replicas.contains_key(&node) || metadata.is_some_and(|seat| seat.node == node)),
+        link: "none".to_owned(),
+        reason: None,
+        clock_ahead_ms: 0,
+        new_store: None,
+    }
+}
+
+fn link(report: &PeerReport) -> (&'static str, Option<String>) {
+    if let PeerState::Refused(why) = &report.state {
+        ("refused", Some(why.clone()))
+    } else if report.state == PeerState::Connected {
+        ("connected", None)
+    } else if report.state == PeerState::Suspected {
+        ("suspected", report.connection.clone())
+    } else {
+        ("connecting", report.connection.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use millpond::cluster::{Command, cluster_id};
+    use millpond::id::{Epoch, Index, ReplicaId, StoreId};
+    use millpond::placement::{MoveReason, plan_initial};
+
+    use super::*;
+
+    /// Nodes 1 to 3 hold both shards, 4 is new, and shard 0 moves from 1 to 4.
+    fn cluster() -> Cluster {
+        let stores: BTreeMap<NodeId, StoreId> = (1..=3).map(|n| (NodeId(n), StoreId(u128::from(n)))).collect();
+        let member =
+            |(node, store): (&NodeId, &StoreId)| (*node, Member::new(*store, format!("node-{node}:1"), String::new()));
+        let form = Command::Form {
+            cluster: cluster_id(&stores),
+            members: stores.iter().map(member).collect(),
+            highest_replica: ReplicaId(3),
+        };
+        let mut cluster = Cluster::default();
+        let mut apply = |command: Command| {
+            let index = Index(cluster.applied().0 + 1);
+            let applied = cluster.apply(index, &command.encode()).unwrap();
+            assert!(!matches!(applied, millpond::cluster::Applied::Refused { .. }), "{applied:?}");
+            cluster.clone()
+        };
+        let formed = apply(form);
+        let map = plan_initial(&stores.keys().copied().collect(), 2, 3, &mut formed.replica_ids());
+        apply(Command::PlaceShards { map });
+        let (address, zone) = ("node-4:1".to_owned(), "b".to_owned());
+        apply(Command::AddNode { node: NodeId(4), store: StoreId(4), address, zone });
+        let (add, remove) = (Some(NodeId(4)), Some(NodeId(1)));
+        let why = MoveReason::Requested;
+        apply(Command::BeginMove { shard: ShardId(0), add, remove, why, expects: Epoch(1) })
+    }
+
+    fn report_of(cluster: &Cluster, node: u64) -> MemberReport {
+        member_report(cluster, NodeId(node), &cluster.members()[&NodeId(node)])
+    }
+
+    fn report(node: u64) -> MemberReport {
+        report_of(&cluster(), node)
+    }
+
+    /// The same cluster after the disk of node 1 was lost.
+    fn lost_first() -> Cluster {
+        let mut cluster = cluster();
+        let replace = Command::ReplaceStore { node: NodeId(1), store: StoreId(9) };
+        cluster.apply(Index(cluster.applied().0 + 1), &replace.encode()).unwrap();
+        cluster
+    }
+
+    #[test]
+    fn an_upgrade_says_for_whom_it_waits_and_then_how_it_is_finished() {
+        let mut cluster = lost_first();
+        let mut levels: BTreeMap<NodeId, Level> = (1..=3).map(|node| (NodeId(node), Level::NEWEST)).collect();
+        levels.insert(NodeId(2), Level::FIRST);
+        let said = |cluster: &Cluster, levels: &BTreeMap<NodeId, Level>| {
+            UpgradeReport::of(&cluster.upgrade(levels)).unfinished()
+        };
+        let waits = "level 1 of 4: node 2 runs an older build, node 4 is not connected";
+        assert_eq!(said(&cluster, &levels).as_deref(), Some(waits));
+        levels.extend([(NodeId(2), Level::NEWEST), (NodeId(4), Level::NEWEST)]);
+        assert!(said(&cluster, &levels).unwrap().contains("`millpond upgrade finish`"));
+        let raise = Command::RaiseLevel { level: Level::NEWEST };
+        cluster.apply(Index(cluster.applied().0 + 1), &raise.encode()).unwrap();
+        assert_eq!(said(&cluster, &levels), None);
+    }
+
+    #[test]
+    fn a_node_holds_what_is_placed_on_it_and_expects_what_moves_to_it() {
+        let (first, fourth) = (report(1), report(4));
+        assert_eq!((first.replicas, first.joining, first.votes), (2, 0, true));
+        assert_eq!((fourth.replicas, fourth.joining, fourth.votes), (0, 1, false));
+        assert_eq!((fourth.state.as_str(), fourth.zone.as_str()), ("active", "b"));
+        assert_eq!((first.lost, report_of(&lost_first(), 1).lost, report_of(&lost_first(), 1).replicas), (0, 2, 0));
+        assert!(!first.is_empty() && !fourth.is_empty());
+        assert!(MemberReport { joining: 0, ..fourth }.is_empty());
+    }
+}

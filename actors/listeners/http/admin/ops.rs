@@ -1,0 +1,410 @@
+//! Routes for operators: the tree, status, metrics, readiness, settings.
+//!
+//! They answer from what the node has at hand and wait for no actor; only `tree?all=true` waits, for other nodes.
+//! They stay open under overload and know nothing of records.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures_util::future::{BoxFuture, join_all};
+use millpond::cluster::Build;
+use millpond::config::Config;
+use millpond::id::{Boot, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::backup::Backups;
+use crate::backup::report::BackupReport;
+use crate::board::{Board, Fill};
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::common::urls::node_urls;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::live::peers;
+use crate::metadata::Greeting;
+use crate::metrics::{self, Metrics};
+use crate::site::Site;
+use crate::supervision::{CrashRefused, TreeHandle};
+use crate::tree::{ActorReport, ActorState, TreeReport};
+
+/// Asks another node for its tree; otherwise says why there is none.
+type AskTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
+
+/// The tree of one node among several, or why it did not show it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeTree {
+    /// The node's number.
+    pub node: NodeId,
+    /// Its address.
+    pub url: String,
+    /// Its tree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tree: Option<TreeReport>,
+    /// Why there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// A node's disk, and what retention removed from it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpaceReport {
+    /// How full the disk is.
+    pub disk: Fill,
+    /// Segments that retention removed since their replicas were started.
+    pub dropped_segments: u64,
+    /// Bytes of their files.
+    pub dropped_bytes: u64,
+}
+
+/// A node in a few lines, as `GET /api/v1/status` answers it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatusReport {
+    /// The node's number.
+    pub node: NodeId,
+    /// Its name.
+    pub name: String,
+    /// The version of its binary.
+    pub version: String,
+    /// The life of its process.
+    pub boot: Boot,
+    /// When it started, RFC 3339.
+    pub started: String,
+    /// Seconds since then.
+    pub seconds: f64,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The fingerprint of the cluster's settings, in hexadecimal.
+    pub fingerprint: String,
+    /// Whether it serves its shards.
+    pub ready: bool,
+    /// What is missing, where it does not.
+    pub reason: Option<String>,
+    /// Actors in each state.
+    pub actors: Vec<(ActorState, usize)>,
+    /// Restarts of all actors since the node started.
+    pub restarts: u64,
+    /// Its disk, and what retention removed from it.
+    #[serde(default)]
+    pub space: SpaceReport,
+    /// What it knows of backups.
+    #[serde(default)]
+    pub backup: BackupReport,
+    /// The records that it has refused since it started.
+    #[serde(default)]
+    pub refused: Vec<metrics::RefusedReport>,
+    /// Every replica and every link to a peer, with the facts it shows in the tree.
+    pub parts: Vec<ActorReport>,
+}
+
+/// What these routes answer from.
+struct OpsState {
+    /// The actors of this node.
+    tree: TreeHandle,
+    /// The nodes of the cluster and where clients reach them.
+    nodes: Box<dyn Fn() -> Vec<(NodeId, String)> + Send + Sync>,
+    /// The trees of other nodes.
+    peer_tree: AskTree,
+    /// Its numbers.
+    metrics: Arc<Metrics>,
+    /// What it runs with.
+    config: Arc<Config>,
+    /// What runs.
+    build: Arc<Build>,
+    /// Its disk, and what retention removed from it.
+    space: Box<dyn Fn() -> SpaceReport + Send + Sync>,
+    /// Whether it serves its shards; otherwise what is missing, in words.
+    ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+    /// What it knows of backups.
+    backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
+}
+
+pub fn routes(site: &Site, greeting: watch::Receiver<Arc<Greeting>>, backups: Backups) -> Routes {
+    let (for_urls, for_trees, for_space, board) = (site.clone(), site.clone(), site.board.clone(), site.board.clone());
+    routes_for(OpsState {
+        tree: site.tree.clone(),
+        nodes: Box::new(move || node_urls(&for_urls)),
+        peer_tree: Box::new(move |node| {
+            let site = for_trees.clone();
+            Box::pin(async move { peers::tree(&site, node).await.map_err(|error| error.to_string()) })
+        }),
+        metrics: Arc::clone(&site.metrics),
+        config: Arc::clone(&site.config),
+        build: Arc::clone(&site.build),
+        space: Box::new(move || space(&for_space)),
+        ready: Box::new(move || match greeting.borrow().waits() {
+            Some(waits) => Err(waits.why.clone()),
+            None => board.ready(),
+        }),
+        backup: Box::new(move || backups.report()),
+    })
+}
+
+fn space(board: &Board) -> SpaceReport {
+    let replicas = board.standings();
+    SpaceReport {
+        disk: board.fill(),
+        dropped_segments: replicas.iter().map(|replica| replica.dropped_segments).sum(),
+        dropped_bytes: replicas.iter().map(|replica| replica.dropped_bytes).sum(),
+    }
+}
+
+fn routes_for(state: OpsState) -> Routes {
+    Routes::builder(RouteClass::Admin, Arc::new(state))
+        .get("/api/v1/tree", RequiredAccess::OPERATE, tree)
+        // An actor name may contain slashes, encoded or not. The path ends with `/crash`.
+        .post("/api/v1/tree/{+actor}", RequiredAccess::OPERATE, crash)
+        .get("/api/v1/status", RequiredAccess::OPERATE, status)
+        .get("/metrics", RequiredAccess::Metrics, show_metrics)
+        .get("/ready", RequiredAccess::Public, ready)
+        .get("/config", RequiredAccess::OPERATE, config)
+        .get("/loki/api/v1/status/buildinfo", RequiredAccess::Authenticated, build_info)
+        .get("/api/v1/status/buildinfo", RequiredAccess::Authenticated, build_info)
+        .build()
+}
+
+fn plain_text(status: StatusCode, reason: impl Display) -> Response {
+    (status, format!("{reason}\n")).into_response()
+}
+
+async fn tree(state: Arc<OpsState>, request: Request) -> Response {
+    let query = request.uri().query();
+    let all = query.is_some_and(|query| query.split('&').any(|pair| pair == "all=true" || pair == "all"));
+    if all { json(StatusCode::OK, &trees(&state).await) } else { json(StatusCode::OK, &state.tree.report()) }
+}
+
+async fn trees(state: &OpsState) -> Vec<NodeTree> {
+    let nodes = (state.nodes)().into_iter().map(|(node, url)| async move {
+        let is_here = node == state.config.node.id;
+        let shown = if is_here { Ok(state.tree.report()) } else { (state.peer_tree)(node).await };
+        let (tree, error) = match shown {
+            Ok(tree) => (Some(tree), None),
+            Err(error) => (None, Some(error)),
+        };
+        NodeTree { node, url, tree, error }
+    });
+    join_all(nodes).await
+}
+
+async fn crash(state: Arc<OpsState>, request: Request) -> Response {
+    let path = path_param(&request, "actor");
+    let Some(actor) = path.strip_suffix("/crash") else {
+        return plain_text(StatusCode::NOT_FOUND, "expected POST /api/v1/tree/ACTOR/crash");
+    };
+    match state.tree.crash(actor) {
+        Ok(()) => (StatusCode::ACCEPTED, format!("{actor} was told to panic\n")).into_response(),
+        Err(refused) => plain_text(crash_status(&refused), refused),
+    }
+}
+
+/// How a refused crash is answered.
+pub(super) fn crash_status(refused: &CrashRefused) -> StatusCode {
+    match refused {
+        CrashRefused::NotAllowed => StatusCode::FORBIDDEN,
+        CrashRefused::Unknown { .. } => StatusCode::NOT_FOUND,
+        CrashRefused::NotRunning { .. } => StatusCode::CONFLICT,
+    }
+}
+
+async fn status(state: Arc<OpsState>, _: Request) -> Response {
+    let TreeReport { node, name, boot, started, seconds, actors } = state.tree.report();
+    let mut all = Vec::new();
+    flatten(actors, &mut all);
+    let states =
+        [ActorState::Starting, ActorState::Running, ActorState::BackingOff, ActorState::Down, ActorState::Stopped];
+    let counted = states.map(|state| (state, all.iter().filter(|actor| actor.state == state).count()));
+    let ready = (state.ready)();
+    let restarts = all.iter().map(|actor| actor.restarts).sum();
+    let cluster = &state.config.cluster;
+    json(
+        StatusCode::OK,
+        &StatusReport {
+            node,
+            name,
+            version: state.build.version.clone(),
+            boot,
+            started,
+            seconds,
+            cluster: cluster.name.to_string(),
+            fingerprint: format!("{:016x}", cluster.fingerprint()),
+            ready: ready.is_ok(),
+            reason: ready.err(),
+            actors: counted.into_iter().filter(|(_, count)| *count > 0).collect(),
+            restarts,
+            space: (state.space)(),
+            backup: (state.backup)(),
+            refused: state.metrics.ingest.refusals(),
+            parts: all
+                .into_iter()
+                .filter(|actor| ["replica", "peer", "peer-link"].contains(&actor.kind.as_str()))
+                .collect(),
+        },
+    )
+}
+
+fn flatten(actors: Vec<ActorReport>, into: &mut Vec<ActorReport>) {
+    for mut actor in actors {
+        let children = std::mem::take(&mut actor.children);
+        into.push(actor);
+        flatten(children, into);
+    }
+}
+
+async fn show_metrics(state: Arc<OpsState>, _: Request) -> Response {
+    match state.metrics.encode() {
+        Ok(text) => ([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response(),
+        Err(error) => plain_text(StatusCode::INTERNAL_SERVER_ERROR, error),
+    }
+}
+
+async fn ready(state: Arc<OpsState>, _: Request) -> Response {
+    match (state.ready)() {
+        Ok(()) => "ready\n".into_response(),
+        Err(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, reason),
+    }
+}
+
+async fn config(state: Arc<OpsState>, _: Request) -> Response {
+    ([(header::CONTENT_TYPE, "application/toml")], state.config.to_toml()).into_response()
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BuildInfo<'a> {
+    version: &'a str,
+    revision: &'static str,
+    branch: &'static str,
+    build_user: &'static str,
+    build_date: &'static str,
+    go_version: &'static str,
+}
+
+/// In the form that Grafana asks of Loki. A client that tells features by the version must not take Millpond for an
+/// old Loki, so the version is Millpond's own and the rest is empty.
+async fn build_info(state: Arc<OpsState>, _: Request) -> Response {
+    json(
+        StatusCode::OK,
+        &BuildInfo {
+            version: &state.build.version,
+            revision: "",
+            branch: "",
+            build_user: "",
+            build_date: "",
+            go_version: "",
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+    use http_body_util::BodyExt as _;
+    use hyper::Method;
+    use millpond::access::Identity;
+
+    use super::*;
+    use crate::client::http::Answer;
+    use crate::metrics::Standing;
+    use crate::supervision::{Actor, ActorError, Address, Own, Root, spawn_root};
+
+    struct Idle;
+
+    impl Actor for Idle {
+        type Message = ();
+        type Arguments = ();
+        type State = ();
+
+        async fn pre_start(&self, myself: &Own<()>, (): ()) -> Result<(), ActorError> {
+            myself.detail("role", "leader");
+            Ok(())
+        }
+
+        async fn handle(&self, _: &Own<()>, (): (), (): &mut ()) -> Result<(), ActorError> {
+            Ok(())
+        }
+    }
+
+    struct Node {
+        routes: Routes,
+        tree: TreeHandle,
+        replica: Root,
+    }
+
+    async fn node(crash_allowed: bool, ready: Result<(), String>) -> Node {
+        let tree = metrics::tests::tree(crash_allowed);
+        let _: Address<()> = tree.seat("shard-1", None);
+        let address = tree.seat("shard-1/replica", Some("shard-1"));
+        let replica = spawn_root(&address, Idle, ()).await.unwrap();
+        let state = OpsState {
+            tree: tree.clone(),
+            nodes: Box::new(|| vec![(NodeId(1), "http://127.0.0.1:3100".to_owned())]),
+            peer_tree: Box::new(|node| Box::pin(async move { Err(format!("{node} is no node of this test")) })),
+            metrics: Arc::new(Metrics::new("", tree.clone(), Standing::default)),
+            config: Arc::new(Config::single()),
+            build: Arc::default(),
+            space: Box::new(|| SpaceReport { dropped_segments: 3, ..SpaceReport::default() }),
+            ready: Box::new(move || ready.clone()),
+            backup: Box::new(BackupReport::default),
+        };
+        Node { routes: routes_for(state), tree, replica }
+    }
+
+    async fn ask(node: &Node, method: Method, path: &str) -> Answer {
+        let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
+        let route = node.routes.resolve(request.method(), request.uri().path()).unwrap();
+        let (head, body) = route.serve(request, Arc::new(Identity::anybody())).await.into_parts();
+        Answer { status: head.status, headers: head.headers, body: body.collect().await.unwrap().to_bytes() }
+    }
+
+    #[tokio::test]
+    async fn the_tree_is_shown_and_an_actor_crashed_by_its_name() {
+        let mut node = node(true, Ok(())).await;
+        let shown: TreeReport = serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
+        assert_eq!(shown.actors[0].children[0].details["role"], "leader");
+        let answer = ask(&node, Method::POST, "/api/v1/tree/shard-1%2Freplica/crash").await;
+        assert_eq!(answer.status, StatusCode::ACCEPTED, "{}", answer.text());
+        assert_eq!(node.replica.outcome().await, crate::supervision::Outcome::Failed("crashed on purpose".to_owned()),);
+        let again = ask(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
+        assert_eq!(again.status, StatusCode::CONFLICT, "{}", again.text());
+        let unknown = ask(&node, Method::POST, "/api/v1/tree/shard-1/replicate/crash").await;
+        assert_eq!(unknown.status, StatusCode::NOT_FOUND);
+        assert_eq!(unknown.text(), "no actor is called `shard-1/replicate`; did you mean shard-1/replica?");
+        assert_eq!(ask(&node, Method::POST, "/api/v1/tree/shard-1/replica").await.status, StatusCode::NOT_FOUND);
+        assert_eq!(node.tree.report().actors.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_crash_needs_fault_injection() {
+        let node = node(false, Ok(())).await;
+        let answer = ask(&node, Method::POST, "/api/v1/tree/shard-1/replica/crash").await;
+        assert_eq!(answer.status, StatusCode::FORBIDDEN);
+        assert!(answer.text().contains("--fault-injection"));
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_not_ready_says_why() {
+        let node = node(false, Err("no leader is known yet for shard-1".to_owned())).await;
+        let answer = ask(&node, Method::GET, "/ready").await;
+        assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(answer.text(), "no leader is known yet for shard-1");
+        let status: StatusReport =
+            serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/status").await.body).unwrap();
+        assert!(!status.ready && status.reason.is_some());
+        assert_eq!((status.parts.len(), status.space.dropped_segments), (1, 3));
+        assert_eq!(status.actors, [(ActorState::Running, 1), (ActorState::Stopped, 1)]);
+    }
+
+    #[tokio::test]
+    async fn metrics_settings_and_build_are_shown() {
+        let node = node(false, Ok(())).await;
+        let metrics = ask(&node, Method::GET, "/metrics").await;
+        assert!(metrics.text().contains("millpond_actor_running{actor=\"shard-1/replica\"} 1"), "{}", metrics.text());
+        assert!(ask(&node, Method::GET, "/config").await.text().contains("cookie = \"(hidden)\""));
+        let build = ask(&node, Method::GET, "/loki/api/v1/status/buildinfo").await;
+        assert!(build.text().contains("\"goVersion\""));
+        let all: Vec<NodeTree> =
+            serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/tree?all=true").await.body).unwrap();
+        assert!(all.len() == 1 && all[0].tree.is_some());
+    }
+}

@@ -1,0 +1,166 @@
+//! `POST /api/v1/restore/steps`: what a restore does besides storing records. Each step may be repeated, and each is audited.
+//!
+//! It sets limits and tokens of any tenant, so it is only for admins that are bound to none.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use futures_util::future::join_all;
+use millpond::access::TenantLimits;
+use millpond::backup::{TokenEntry, is_backup_id};
+use millpond::cluster::Command;
+use millpond::id::{Index, NodeId, ShardId};
+use millpond::limits;
+use millpond::placement::MemberState;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use super::cluster::carry;
+use crate::audit::Did;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::body::read_json_limited;
+use crate::listeners::http::common::response::json;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
+use crate::live::peers;
+use crate::site::Site;
+use crate::tree::ActorReport;
+
+/// The path of the route.
+pub const STEPS: &str = "/api/v1/restore/steps";
+
+/// The body of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StepRequest {
+    /// The id of the backup.
+    pub backup: String,
+    /// What to do.
+    pub step: Step,
+}
+
+/// One step of a restore.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Step {
+    /// The restore begins or resumes.
+    Begin,
+    /// Sets limits. If a retention is among them, the response waits until every node applies it.
+    Limits(BTreeMap<String, TenantLimits>),
+    /// All records are stored.
+    End {
+        /// Their number.
+        records: u64,
+    },
+    /// Adds tokens.
+    Tokens(Vec<TokenEntry>),
+}
+
+/// The response to a step.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StepReport {
+    /// Tokens that the cluster refused, by name, and why.
+    pub refused: BTreeMap<String, String>,
+}
+
+pub fn routes(site: Site) -> Routes {
+    Routes::builder(RouteClass::Admin, site).post(STEPS, RequiredAccess::ADMIN, step).build()
+}
+
+async fn step(site: Site, request: Request) -> Result<Response, RequestError> {
+    let StepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
+    if !is_backup_id(&backup) {
+        return Err(RequestError::bad_request("`backup` is not the id of a backup"));
+    }
+    let mut report = StepReport::default();
+    let did = match step {
+        Step::Begin => "it begins".to_owned(),
+        Step::Limits(tenants) => {
+            set_limits(&site, &tenants).await?;
+            format!("limits are set for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
+        }
+        Step::End { records } => format!("all {records} records are stored"),
+        Step::Tokens(tokens) => {
+            format!("these tokens are valid again: {}", add_tokens(&site, tokens, &mut report).await?.join(", "))
+        }
+    };
+    let mut response = json(StatusCode::OK, &report);
+    response.extensions_mut().insert(Did(format!("restore of backup {backup}: {did}").into()));
+    Ok(response)
+}
+
+fn check_batch(items: usize) -> Result<(), RequestError> {
+    let most = limits::RESTORE_ACCESS_BATCH;
+    if items <= most {
+        Ok(())
+    } else {
+        Err(RequestError::bad_request(format!("a step has at most {most} tenants or tokens")))
+    }
+}
+
+/// Returns the names of the tokens that were added. One that is refused, as for a name that is taken, does not stop the others.
+async fn add_tokens(
+    site: &Site,
+    tokens: Vec<TokenEntry>,
+    report: &mut StepReport,
+) -> Result<Vec<String>, RequestError> {
+    check_batch(tokens.len())?;
+    let mut added = Vec::new();
+    for TokenEntry { sha256: hash, token } in tokens {
+        let name = token.name.clone();
+        match carry(site, Command::CreateToken { hash, token }, &[]).await {
+            Ok(_) => added.push(name),
+            Err(refused) if refused.status == StatusCode::CONFLICT => drop(report.refused.insert(name, refused.why)),
+            Err(refused) => return Err(refused),
+        }
+    }
+    Ok(added)
+}
+
+async fn set_limits(site: &Site, tenants: &BTreeMap<String, TenantLimits>) -> Result<(), RequestError> {
+    check_batch(tenants.len())?;
+    for (tenant, limits) in tenants {
+        carry(site, Command::SetTenant { tenant: tenant.clone(), limits: Some(*limits) }, &[]).await?;
+    }
+    if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
+        return Ok(());
+    }
+    // Each node hides records by its own copy of the limits, so none may lag when the first record is stored.
+    let lags = |node: NodeId| {
+        let why = format!("node {node} has not applied the retention of the restored tenants: start it, or remove it");
+        RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
+    };
+    let mut known = site.board.cluster().subscribe();
+    let applied = known.wait_for(|cluster| {
+        tenants.iter().all(|(tenant, limits)| cluster.access().tenants().get(tenant) == Some(limits))
+    });
+    let cluster = match timeout(limits::ACCESS_APPLIED_WITHIN, applied).await {
+        Ok(Ok(cluster)) => cluster.clone(),
+        Ok(Err(_)) | Err(_) => return Err(lags(site.env.node)),
+    };
+    let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);
+    let through = cluster.applied();
+    let waits = members.map(|(node, _)| *node).filter(|node| *node != site.env.node).map(|node| async move {
+        timeout(limits::ACCESS_APPLIED_WITHIN, applies(site, node, through)).await.map_err(|_| lags(node))
+    });
+    join_all(waits).await.into_iter().collect()
+}
+
+/// Waits until another node has applied the log of the metadata group through an index, as its tree of actors shows.
+async fn applies(site: &Site, node: NodeId, through: Index) {
+    let replica = format!("{}/replica", ShardId::METADATA);
+    while !peers::tree(site, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {
+        sleep(limits::ACCESS_APPLIED_POLL).await;
+    }
+}
+
+fn applied(actors: &[ActorReport], replica: &str) -> Option<Index> {
+    actors.iter().find_map(|actor| {
+        if actor.name == replica {
+            actor.details.get("applied")?.parse().ok().map(Index)
+        } else {
+            applied(&actor.children, replica)
+        }
+    })
+}

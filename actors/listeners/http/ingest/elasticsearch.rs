@@ -1,0 +1,215 @@
+//! What clients of Elasticsearch hear: an answer for each item, and what they probe before they send.
+//!
+//! Templates, policies and pipelines mean nothing here. Each is said to exist, and each that is sent is acknowledged.
+
+use std::fmt::Write as _;
+
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use millpond::access::Identity;
+use millpond::protocol::{Action, BodyKind, Fate, Item, RefusalReason};
+use serde_json::{Value, json};
+
+use super::request::{content, preset};
+use crate::ingest::Content;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::params::{Params, decode_segment};
+use crate::listeners::http::common::urls::node_urls;
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
+use crate::site::Site;
+
+/// Clients of version 8 take it, and those of 9 take the last of 8.
+const VERSION: &str = "8.19.0";
+
+pub(super) const BULK: &[&str] = &["/_bulk", "/{index}/_bulk", "/{index}/_doc/_bulk"];
+pub(super) const DOCUMENT: &[&str] = &["/{index}/_doc", "/{index}/_doc/{id}", "/{index}/_create/{id}"];
+pub(super) const PROBES: &[&str] = &[
+    "/_license",
+    "/_xpack",
+    "/_cluster/health",
+    "/_cat/health",
+    "/_nodes",
+    "/_nodes/{*rest}",
+    "/_ilm/{*rest}",
+    "/_index_template/{*name}",
+    "/_template/{*name}",
+    "/_component_template/{*name}",
+    "/_data_stream/{*name}",
+    "/_ingest/{*rest}",
+    "/_alias/{*name}",
+    "/_aliases",
+    "/_logstash/{*rest}",
+    "/_security/_authenticate",
+    "/{index}/_refresh",
+];
+
+/// Official clients refuse an answer without this header.
+fn respond(status: StatusCode, body: String) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/json")], [("x-elastic-product", "Elasticsearch")], body)
+        .into_response()
+}
+
+fn segment(head: &Parts, at: usize) -> Option<&str> {
+    head.uri.path().split('/').nth(at + 1)
+}
+
+pub(super) fn read_bulk(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    let mut preset = preset(head, &[])?;
+    let index = segment(head, 1).and(segment(head, 0)).map(decode_segment).transpose()?;
+    preset.values.extend(index.map(|index| ("index", index.into())));
+    content(head, who, BodyKind::Bulk, preset)
+}
+
+pub(super) fn read_document(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    let mut preset = preset(head, &[])?;
+    for (name, at) in [("index", 0), ("id", 2)] {
+        preset.values.extend(segment(head, at).map(decode_segment).transpose()?.map(|value| (name, value.into())));
+    }
+    if segment(head, 1) == Some("_create") || Params::of_url(head.uri.query())?.get("op_type") == Some("create") {
+        preset.values.push(("action", "create".into()));
+    }
+    content(head, who, BodyKind::Document, preset)
+}
+
+fn failure(RequestError { status, why, .. }: &RequestError) -> Response {
+    let kind = match *status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => "security_exception",
+        StatusCode::TOO_MANY_REQUESTS => "es_rejected_execution_exception",
+        _ if status.is_server_error() => "unavailable_shards_exception",
+        _ => "illegal_argument_exception",
+    };
+    let error = json!({ "root_cause": [{ "type": kind, "reason": why }], "type": kind, "reason": why });
+    respond(*status, json!({ "error": error, "status": status.as_u16() }).to_string())
+}
+
+fn items(landed: IngestResultRef<'_>) -> Result<&[Item], RequestError> {
+    outcome(landed).map(|landing| &landing.items[..])
+}
+
+/// The status of an item, and its result, or the type of its error with the reason.
+fn verdict(item: &Item) -> (StatusCode, Result<&'static str, (&'static str, String)>) {
+    match item.fate {
+        Fate::Accepted => (StatusCode::CREATED, Ok("created")),
+        Fate::Known if item.action != Action::Create => (StatusCode::OK, Ok("noop")),
+        Fate::Known => {
+            (StatusCode::CONFLICT, Err(("version_conflict_engine_exception", "document already exists".to_owned())))
+        }
+        Fate::Refused(reason) => {
+            let kind = if reason == RefusalReason::Malformed {
+                "mapper_parsing_exception"
+            } else {
+                "illegal_argument_exception"
+            };
+            (StatusCode::BAD_REQUEST, Err((kind, reason.to_string())))
+        }
+    }
+}
+
+/// A record that came without an id gets none.
+fn written(item: &Item) -> String {
+    let (status, verdict) = verdict(item);
+    let (index, id) = (Value::from(item.index.as_str()), Value::from(item.id.as_ref().map_or("", |id| id.as_str())));
+    let rest = match verdict {
+        Ok(result) => format!(
+            r#""_version":1,"result":"{result}","_shards":{{"total":1,"successful":1,"failed":0}},"_seq_no":0,"_primary_term":1"#
+        ),
+        Err((kind, reason)) => format!(r#""error":{}"#, json!({ "type": kind, "reason": reason })),
+    };
+    format!(r#"{{"_index":{index},"_id":{id},"status":{},{rest}}}"#, status.as_u16())
+}
+
+/// Fluent Bit and Vector search the answer as text: it has no white space, and `errors` stands before `items`.
+pub(super) fn answer_bulk(_: &Parts, landed: IngestResultRef<'_>) -> Response {
+    let items = match items(landed) {
+        Ok(items) => items,
+        Err(refused) => return failure(&refused),
+    };
+    let mut body = format!(r#"{{"took":0,"errors":{},"items":["#, items.iter().any(|item| verdict(item).1.is_err()));
+    for same in items.chunk_by(|one, other| one == other) {
+        let start = body.len();
+        let _ = write!(body, r#"{{"{}":{}}},"#, same[0].action.name(), written(&same[0]));
+        let one = start..body.len();
+        (1..same.len()).for_each(|_| body.extend_from_within(one.clone()));
+    }
+    body.truncate(body.trim_end_matches(',').len());
+    respond(StatusCode::OK, body + "]}")
+}
+
+pub(super) fn answer_document(head: &Parts, landed: IngestResultRef<'_>) -> Response {
+    match items(landed) {
+        Ok([item]) => respond(verdict(item).0, written(item)),
+        Ok(_) | Err(_) => answer_bulk(head, landed),
+    }
+}
+
+/// `GET /` for all but browsers.
+pub(in crate::listeners::http) fn about() -> Response {
+    let version = json!({
+        "number": VERSION, "build_flavor": "default", "build_type": "tar", "build_hash": "", "build_date": "2026-01-01T00:00:00Z",
+        "build_snapshot": false, "lucene_version": "9.12.0", "minimum_wire_compatibility_version": "7.17.0",
+        "minimum_index_compatibility_version": "7.0.0",
+    });
+    let about = json!({
+        "about": "This is Millpond. It answers so for clients of Elasticsearch; a browser gets its web page here.",
+        "name": "millpond", "cluster_name": "millpond", "cluster_uuid": "millpond", "version": version, "tagline": "You Know, for Search",
+    });
+    respond(StatusCode::OK, about.to_string())
+}
+
+/// Clients replace their hosts by this list, so each address must be one that they can reach. A client that came by another address than
+/// a node's own came through a proxy or under an alias, and is given only that address.
+fn nodes(head: &Parts, site: &Site) -> Value {
+    let urls = node_urls(site);
+    let mut addresses: Vec<String> =
+        urls.iter().filter_map(|(_, url)| Some(url.split_once("://")?.1.to_owned())).collect();
+    let said =
+        |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+    if let Some(host) = said("host") {
+        let is_tls = said("x-forwarded-proto").map_or(site.config.node.tls.is_some(), |scheme| scheme == "https");
+        let has_port = host.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
+        let used = if has_port { host.to_owned() } else { format!("{host}:{}", if is_tls { 443 } else { 80 }) };
+        if !addresses.contains(&used) {
+            addresses = vec![used];
+        }
+    }
+    let count = addresses.len();
+    let node = |address: String| {
+        let about = json!({
+            "name": address, "version": VERSION, "roles": ["data", "ingest", "master"], "attributes": {},
+            "http": { "publish_address": address },
+        });
+        (address, about)
+    };
+    let nodes: serde_json::Map<_, _> = addresses.into_iter().map(node).collect();
+    json!({ "_nodes": { "total": count, "successful": count, "failed": 0 }, "cluster_name": "millpond", "nodes": nodes })
+}
+
+pub(super) fn probe(head: &Parts, _: &[u8], intake: &IngestHandler) -> Response {
+    let name = head.uri.path().rsplit('/').next().unwrap_or_default();
+    let licence = json!({ "uid": "millpond", "type": "basic", "mode": "basic", "status": "active" });
+    let body = match segment(head, 0).unwrap_or_default() {
+        "_cluster" | "_cat" => match intake.gate.ready() {
+            Ok(()) => json!({ "cluster_name": "millpond", "status": "green", "timed_out": false }),
+            Err(why) => return failure(&RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)),
+        },
+        _ if !head.method.is_safe() => json!({ "acknowledged": true }),
+        "_license" | "_xpack" => {
+            json!({ "license": licence, "features": { "ilm": { "available": false, "enabled": false } } })
+        }
+        "_nodes" => nodes(head, &intake.site),
+        "_security" => json!({ "username": "millpond", "roles": [], "enabled": true }),
+        "_index_template" => {
+            json!({ "index_templates": [{ "name": name, "index_template": { "index_patterns": [] } }] })
+        }
+        "_data_stream" => json!({ "data_streams": [{ "name": name }] }),
+        _ => json!({ name: {} }),
+    };
+    respond(StatusCode::OK, body.to_string())
+}
+
+/// No index is said to exist, or a health check of a wrong path would pass. Each may be created.
+pub(super) fn index(head: &Parts, _: &[u8], _: &IngestHandler) -> Response {
+    let status = if head.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
+    respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(head, 0) }).to_string())
+}

@@ -1,0 +1,121 @@
+//! The request flow that all ingest protocols share.
+//!
+//! A request is admitted if memory is available for its announced size, is charged for its bytes as they arrive, and is passed to an
+//! ingester. The response is sent once the outcome is known. Each protocol supplies the functions that read its headers and format its
+//! response.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+use millpond::access::Identity;
+use millpond::protocol::{Encoding, Framing, SHARDS_HEADER};
+
+use super::body::{announced, beginning, read};
+use super::journald;
+use crate::ingest::{Content, Landing};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::body::drain;
+use crate::listeners::http::routes::Handler;
+use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
+use crate::listeners::relay::Relay;
+
+/// Describes the body of a request from its URL and headers.
+pub(super) type ReadHead = fn(&Parts, &Identity) -> Result<Content, RequestError>;
+/// Builds the protocol's response to a result.
+pub(super) type FormatResponse = fn(&Parts, IngestResultRef<'_>) -> Response;
+
+/// The way in which an endpoint handles a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mode {
+    /// Reads the whole body and stores it as one request.
+    Whole(ReadHead),
+    /// Stores the body in batches, because it may be unbounded.
+    Upload(ReadHead),
+    /// Stores nothing: the client checks the server's version, health or settings.
+    Probe(fn(&Parts, &[u8], &IngestHandler) -> Response),
+}
+
+/// The handler of one ingest endpoint.
+pub(super) struct IngestEndpoint {
+    pub(super) ingest: Arc<IngestHandler>,
+    /// The protocol label in metrics.
+    pub(super) protocol: &'static str,
+    pub(super) mode: Mode,
+    pub(super) format: FormatResponse,
+}
+
+impl Handler for IngestEndpoint {
+    fn call(&self, request: Request, identity: Arc<Identity>) -> BoxFuture<'_, Response> {
+        Box::pin(self.serve(request, identity))
+    }
+
+    fn reject(&self, head: &Parts, error: RequestError) -> Response {
+        self.respond(head, Err(&error))
+    }
+}
+
+impl IngestEndpoint {
+    async fn serve(&self, request: Request, identity: Arc<Identity>) -> Response {
+        let (head, body) = request.into_parts();
+        let content = match self.mode {
+            Mode::Probe(probe) => return probe(&head, &beginning(body).await, &self.ingest),
+            Mode::Whole(read) => read(&head, &identity),
+            Mode::Upload(read) => match read(&head, &identity) {
+                Ok(Content::Sent { tenant, preset, retries, encoding: Encoding::Identity, .. }) => {
+                    let (relay, mut body) =
+                        (Relay::new(IngestHandler::clone(&self.ingest), Framing::Journal, &tenant, preset), body);
+                    // Boxed to keep the future of every other push small. The relay updates the metrics.
+                    let result = Box::pin(journald::upload(&relay, retries, &mut body)).await;
+                    drain(body);
+                    return self.respond(&head, result.as_ref());
+                }
+                compressed => compressed,
+            },
+        };
+        let result = self.store(content, body).await;
+        let response = self.respond(&head, result.as_ref());
+        // gRPC reports a failure with HTTP status 200.
+        let status = outcome(result.as_ref()).map_or_else(|error| error.status, |_| response.status());
+        self.ingest.count(self.protocol, status, result.as_ref().ok());
+        response
+    }
+
+    /// Reads a body and waits for its outcome.
+    async fn store(&self, content: Result<Content, RequestError>, body: Body) -> Result<Landing, RequestError> {
+        let admitted =
+            content.and_then(|content| Ok((self.ingest.paced(content)?, self.ingest.admit(announced(&body)?)?)));
+        let (content, mut charge) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refused) => {
+                drain(body);
+                return Err(refused);
+            }
+        };
+        let body = read(body, &mut charge).await?;
+        Ok(self.ingest.gate.submit(content, body, charge).await)
+    }
+
+    /// What came of a request, as its endpoint puts it and with the headers that all share.
+    fn respond(&self, head: &Parts, landed: IngestResultRef<'_>) -> Response {
+        let mut response = (self.format)(head, landed);
+        match outcome(landed) {
+            Ok(landing) if landing.accepted > 0 && !landing.shards.is_empty() => {
+                let shards: Vec<String> = landing.shards.iter().map(|shard| shard.0.to_string()).collect();
+                response.headers_mut().insert(SHARDS_HEADER, shards.join(",").parse().expect("digits and commas"));
+            }
+            Ok(_) => {}
+            Err(refused) => {
+                refused.advise(response.headers_mut());
+                if refused.status == StatusCode::REQUEST_TIMEOUT {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
+            }
+        }
+        response
+    }
+}

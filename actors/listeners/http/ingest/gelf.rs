@@ -1,0 +1,20 @@
+//! GELF over HTTP: 202 where everything was stored, else plain text.
+
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse as _, Response};
+use millpond::access::Identity;
+use millpond::protocol::BodyKind;
+
+use super::request::{content, preset};
+use crate::ingest::Content;
+use crate::listeners::error::RequestError;
+use crate::listeners::ingest_handler::{IngestResultRef, all_stored};
+
+pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    content(head, who, BodyKind::Gelf, preset(head, &[])?)
+}
+
+pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
+    all_stored(landed).map_or_else(RequestError::into_response, |()| StatusCode::ACCEPTED.into_response())
+}

@@ -1,0 +1,90 @@
+//! `systemd-journal-upload`. Its first request holds the whole journal, so the body is stored piece by piece.
+//!
+//! It goes on behind its last request that was answered 202. So entries older than the retention are answered 202 too, or it would never
+//! get past them. Entries of a stream beyond the tenant's limit are answered 429: they stay in the journal until there is room.
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use millpond::access::Identity;
+use millpond::limits;
+use millpond::protocol::BodyKind;
+use tokio::time::{Instant, timeout};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::request::{content, preset};
+use crate::ingest::{Content, Landing, Retries, Verdict};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::headers::header_text;
+use crate::listeners::inbox::Flush;
+use crate::listeners::ingest_handler::{IngestResultRef, outcome};
+use crate::listeners::relay::{Relay, Resent};
+
+const TYPE: &str = "application/vnd.fdo.journal";
+
+pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    if !header_text(&head.headers, header::CONTENT_TYPE.as_str())?.is_some_and(|media| media.starts_with(TYPE)) {
+        let why = format!("send what `journalctl -o export` writes, with `Content-Type: {TYPE}`");
+        return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+    }
+    content(head, who, BodyKind::Journal, preset(head, &[])?)
+}
+
+/// Stores a body of any length. Nothing more of it is read while a batch is stored.
+pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> Result<Landing, RequestError> {
+    let (mut inbox, mut heard) = (relay.inbox(), Instant::now());
+    let mut upload = Upload { relay, retries, all: Landing::of(Verdict::Stored) };
+    loop {
+        let flush = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
+            Ok(None) => break,
+            // The client sends the entries again that are not stored by now.
+            Ok(Some(Err(error))) => {
+                return Err(RequestError::new(StatusCode::BAD_REQUEST, format!("the body broke off: {error}")));
+            }
+            Ok(Some(Ok(frame))) => {
+                inbox.feed(&frame.into_data().unwrap_or_default()).await?;
+                heard = Instant::now();
+                Flush::Full
+            }
+            Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
+                Flush::Paused
+            }
+            Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the body makes no progress")),
+        };
+        while let Some(batch) = inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
+            upload.store(batch.body, batch.messages).await?;
+        }
+    }
+    if let Some(rest) = inbox.rest() {
+        upload.store(rest, 1).await?;
+    }
+    Ok(upload.all)
+}
+
+struct Upload<'r> {
+    relay: &'r Relay,
+    retries: Retries,
+    all: Landing,
+}
+
+impl Upload<'_> {
+    async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), RequestError> {
+        // The position covers all batches so far, so that an equal one later in the upload is not taken for a retry.
+        self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
+        let landing = self.relay.store(batch, entries, Resent::Upload(self.retries.clone())).await?;
+        if !landing.is_complete() {
+            return Err(RequestError::new(StatusCode::TOO_MANY_REQUESTS, landing.refused().unwrap_or_default()));
+        }
+        self.all.add(landing);
+        Ok(())
+    }
+}
+
+pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
+    let accepted = |landing: &Landing| landing.refused().unwrap_or_else(|| "OK.".to_owned()) + "\n";
+    outcome(landed)
+        .map_or_else(RequestError::into_response, |landing| (StatusCode::ACCEPTED, accepted(landing)).into_response())
+}

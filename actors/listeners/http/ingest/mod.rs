@@ -1,0 +1,73 @@
+//! The ingest endpoints. Each protocol has its rows in [`routes`], and a module that reads its headers and formats its responses.
+
+mod body;
+mod datadog;
+pub(super) mod elasticsearch;
+mod endpoint;
+mod gelf;
+mod journald;
+mod loki;
+mod otlp;
+mod records;
+mod request;
+mod splunk;
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use millpond::protocol::BodyKind;
+
+use self::elasticsearch as es;
+use self::endpoint::Mode::{self, Probe, Upload, Whole};
+use self::endpoint::{FormatResponse, IngestEndpoint, ReadHead};
+use self::request::{restored, sent};
+use crate::listeners::http::routes::{Handler, RequiredAccess, RouteClass, Routes};
+use crate::listeners::ingest_handler::IngestHandler;
+
+const PUSH: ReadHead = |head, who| sent(head, who, BodyKind::of_push, true);
+const RECORDS: ReadHead = |head, who| sent(head, who, BodyKind::of_records, records::stores_a_part(head));
+const RESTORE: ReadHead = |head, _| restored(&head.headers);
+
+/// Returns the ingest routes. The busiest come first, because routes are matched in order.
+#[rustfmt::skip]
+pub fn routes(ingest: IngestHandler) -> Routes {
+    const WRITE: RequiredAccess = RequiredAccess::WRITE;
+    let (post, post_put) = (&[Method::POST], &[Method::POST, Method::PUT]);
+    let (ingest, mut routes) = (Arc::new(ingest), Routes::default());
+    let mut add = |protocol: &'static str, methods: &[Method], paths: &[&'static str], access: RequiredAccess, mode: Mode, format: FormatResponse| {
+        // OPTIONS requests and public routes are not authenticated, so they must not store anything.
+        let is_open = access == RequiredAccess::Public || methods.contains(&Method::OPTIONS);
+        assert!(matches!(mode, Probe(_)) || !is_open, "{paths:?} would store records without authentication");
+        let handler: Arc<dyn Handler> = Arc::new(IngestEndpoint { ingest: Arc::clone(&ingest), protocol, mode, format });
+        for path in paths {
+            routes.add(RouteClass::Ingest, methods, path, access, Arc::clone(&handler));
+        }
+    };
+
+    add("loki", post, &["/loki/api/v1/push", "/api/prom/push"], WRITE, Whole(PUSH), |_, result| loki::answer(result));
+    add("ndjson", post, &["/api/v1/records"], WRITE, Whole(RECORDS), |_, result| records::answer(result));
+    add("restore", post, &["/api/v1/restore"], RequiredAccess::ADMIN, Whole(RESTORE), |_, result| loki::answer(result));
+
+    add("otlp", post, &["/v1/logs", "/otlp/v1/logs"], WRITE, Whole(otlp::read), otlp::answer);
+    add("otlp-grpc", post, &[otlp::EXPORT], WRITE, Whole(otlp::read_call), otlp::answer_call);
+
+    let health = &[Method::GET, Method::HEAD, Method::OPTIONS];
+    add("splunk", post, splunk::EVENTS, WRITE, Whole(splunk::read_events), splunk::answer);
+    add("splunk", post, splunk::RAW, WRITE, Whole(splunk::read_raw), splunk::answer);
+    add("splunk", post, &["/services/collector/ack"], WRITE, Probe(splunk::acks), splunk::answer);
+    add("splunk", health, splunk::HEALTH, RequiredAccess::Public, Probe(splunk::health), splunk::answer);
+    add("splunk", &[Method::OPTIONS], splunk::EVENTS, WRITE, Probe(splunk::health), splunk::answer);
+
+    add("datadog", post, &["/api/v2/logs", "/v1/input"], WRITE, Whole(datadog::read), datadog::answer);
+    add("datadog", &[Method::GET], &["/api/v1/validate"], WRITE, Probe(datadog::validate), datadog::answer);
+
+    add("journald", post, &["/upload"], WRITE, Upload(journald::read), journald::answer);
+    add("gelf", post, &["/gelf"], WRITE, Whole(gelf::read), gelf::answer);
+
+    let probes = &[Method::GET, Method::HEAD, Method::POST, Method::PUT];
+    add("elasticsearch", post_put, es::BULK, WRITE, Whole(es::read_bulk), es::answer_bulk);
+    add("elasticsearch", post_put, es::DOCUMENT, WRITE, Whole(es::read_document), es::answer_document);
+    add("elasticsearch", probes, es::PROBES, WRITE, Probe(es::probe), es::answer_bulk);
+    add("elasticsearch", &[Method::HEAD, Method::PUT], &["/{index}"], WRITE, Probe(es::index), es::answer_bulk);
+    routes
+}

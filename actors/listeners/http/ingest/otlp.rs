@@ -1,0 +1,164 @@
+//! OTLP over HTTP and gRPC. RequestError records are a partial success, which no exporter sends again. A failure has a status that is retried
+//! only where it may pass.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use millpond::access::Identity;
+use millpond::protocol::BodyKind;
+use prost::Message;
+use serde_json::json;
+
+use super::request::{content, preset};
+use crate::ingest::{Content, Landing};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::headers::header_text;
+use crate::listeners::http::common::response::json as answer_json;
+use crate::listeners::ingest_handler::{IngestResultRef, outcome};
+
+pub(super) const EXPORT: &str = "/opentelemetry.proto.collector.logs.v1.LogsService/Export";
+
+#[derive(Message)]
+struct Exported {
+    #[prost(message, optional, tag = "1")]
+    partial_success: Option<PartialSuccess>,
+}
+
+#[derive(Message)]
+struct PartialSuccess {
+    #[prost(uint64, tag = "1")]
+    rejected_log_records: u64,
+    #[prost(string, tag = "2")]
+    error_message: String,
+}
+
+/// `google.rpc.Status`.
+#[derive(Message)]
+struct Status {
+    #[prost(int32, tag = "1")]
+    code: i32,
+    #[prost(string, tag = "2")]
+    message: String,
+    #[prost(message, optional, tag = "3")]
+    details: Option<Detail>,
+}
+
+/// A `google.protobuf.Any` that holds a `google.rpc.RetryInfo`.
+#[derive(Message)]
+struct Detail {
+    #[prost(string, tag = "1")]
+    type_url: String,
+    #[prost(message, required, tag = "2")]
+    value: RetryInfo,
+}
+
+#[derive(Message)]
+struct RetryInfo {
+    /// A `Duration` of whole seconds has the form of a wrapped number.
+    #[prost(message, required, tag = "1")]
+    retry_delay: u64,
+}
+
+impl Exported {
+    fn of(landing: &Landing) -> Self {
+        // A count of zero would make it a mere warning. How many an earlier attempt refused is not remembered.
+        let rejected_log_records =
+            (landing.refusals.total() + landing.beyond.records + usize::from(landing.beyond.before)) as u64;
+        Self {
+            partial_success: landing
+                .refused()
+                .map(|error_message| PartialSuccess { rejected_log_records, error_message }),
+        }
+    }
+}
+
+impl Status {
+    /// Some exporters retry RESOURCE_EXHAUSTED always and some never, so it is not used.
+    fn of(refused: &RequestError) -> Self {
+        const INVALID_ARGUMENT: i32 = 3;
+        const PERMISSION_DENIED: i32 = 7;
+        const UNIMPLEMENTED: i32 = 12;
+        const UNAVAILABLE: i32 = 14;
+        const UNAUTHENTICATED: i32 = 16;
+        let code = match refused.status {
+            _ if refused.may_pass() => UNAVAILABLE,
+            StatusCode::UNAUTHORIZED => UNAUTHENTICATED,
+            StatusCode::FORBIDDEN => PERMISSION_DENIED,
+            StatusCode::UNSUPPORTED_MEDIA_TYPE => UNIMPLEMENTED,
+            _ => INVALID_ARGUMENT,
+        };
+        let details = refused.wait().map(|retry_delay| Detail {
+            type_url: "type.googleapis.com/google.rpc.RetryInfo".to_owned(),
+            value: RetryInfo { retry_delay },
+        });
+        Self { code, message: refused.why.clone(), details }
+    }
+}
+
+fn kind(head: &Parts) -> Result<BodyKind, RequestError> {
+    Ok(BodyKind::of_otlp(header_text(&head.headers, header::CONTENT_TYPE.as_str())?)?)
+}
+
+pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    content(head, who, kind(head)?, preset(head, &[])?)
+}
+
+pub(super) fn read_call(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
+    content(head, who, BodyKind::OtlpGrpc, preset(head, &[])?)
+}
+
+/// In the encoding of the request.
+pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
+    let outcome = outcome(landed).map(Exported::of);
+    let status = outcome.as_ref().map_or_else(|refused| refused.status, |_| StatusCode::OK);
+    // Exporters do not send again after 408.
+    let status = if status == StatusCode::REQUEST_TIMEOUT { StatusCode::SERVICE_UNAVAILABLE } else { status };
+    let outcome = outcome.map_err(|refused| Status::of(&refused));
+    if kind(head) == Ok(BodyKind::OtlpProtobuf) {
+        let body = outcome.map_or_else(|status| status.encode_to_vec(), |exported| exported.encode_to_vec());
+        return (status, [(header::CONTENT_TYPE, "application/x-protobuf")], body).into_response();
+    }
+    let body = match outcome.map(|exported| exported.partial_success) {
+        Ok(None) => json!({}),
+        Ok(Some(PartialSuccess { rejected_log_records: rejected, error_message })) => {
+            json!({ "partialSuccess": { "rejectedLogRecords": rejected.to_string(), "errorMessage": error_message } })
+        }
+        Err(Status { code, message, .. }) => json!({ "code": code, "message": message }),
+    };
+    answer_json(status, &body)
+}
+
+/// A call that fails is answered with headers alone. One that succeeds has its message, and its status behind that.
+pub(super) fn answer_call(_: &Parts, landed: IngestResultRef<'_>) -> Response {
+    let usual = [("content-type", "application/grpc"), ("grpc-accept-encoding", "gzip,deflate,zstd,snappy")];
+    let refused = match outcome(landed) {
+        Ok(landing) => {
+            let message = Exported::of(landing).encode_to_vec();
+            let framed =
+                [&[0][..], &u32::try_from(message.len()).expect("a few lines").to_be_bytes(), &message].concat();
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", HeaderValue::from(0));
+            let frames = [Frame::data(Bytes::from(framed)), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
+            return (usual, Body::new(StreamBody::new(futures_util::stream::iter(frames)))).into_response();
+        }
+        Err(refused) => refused,
+    };
+    let status = Status::of(&refused);
+    let escape = |byte: u8| {
+        if (b' '..=b'~').contains(&byte) && byte != b'%' { char::from(byte).into() } else { format!("%{byte:02X}") }
+    };
+    let said = [
+        ("grpc-status", status.code.to_string()),
+        ("grpc-message", status.message.bytes().map(escape).collect()),
+        ("grpc-status-details-bin", STANDARD_NO_PAD.encode(status.encode_to_vec())),
+    ];
+    (usual, said).into_response()
+}

@@ -1,0 +1,196 @@
+//! Derives the description of an ingest body (tenant, format, encoding, deduplication) from the URL and the headers.
+
+use axum::http::{HeaderMap, StatusCode, header, request};
+use millpond::access::Identity;
+use millpond::id::Key;
+use millpond::limits;
+use millpond::protocol::{BodyKind, Encoding, LENIENT_HEADER, Preset, ProtocolError};
+
+use crate::ingest::{Content, Retries};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::headers::{header_text, named_tenant};
+use crate::listeners::http::common::params::Params;
+use crate::listeners::port::PortSettings;
+
+/// Names fields that become labels, where a client takes no parameter in its address.
+const LABELS_HEADER: &str = "x-millpond-labels";
+/// The client's own key.
+const KEY_HEADER: &str = "idempotency-key";
+/// Turn off the rule that an equal body is a retry.
+const DEDUP_HEADER: &str = "x-millpond-dedup";
+const DEDUP_PARAMETER: &str = "dedup";
+
+/// What the headers say of the body of a client.
+pub(super) fn sent(
+    head: &request::Parts,
+    identity: &Identity,
+    kind: impl FnOnce(Option<&str>) -> Result<BodyKind, ProtocolError>,
+    partial: bool,
+) -> Result<Content, RequestError> {
+    let kind = kind(header_text(&head.headers, header::CONTENT_TYPE.as_str())?)?;
+    let lenient = switch(LENIENT_HEADER, header_text(&head.headers, LENIENT_HEADER)?)?.unwrap_or(false);
+    sent_as(head, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset { lenient, ..Preset::default() })
+}
+
+/// The same where the kind is known, and the header that names the encoding.
+fn sent_as(
+    head: &request::Parts,
+    identity: &Identity,
+    (kind, encoding): (BodyKind, &str),
+    partial: bool,
+    preset: Preset,
+) -> Result<Content, RequestError> {
+    let headers = &head.headers;
+    let times = head.extensions.get::<PortSettings>().map(|port| port.times.clone()).unwrap_or_default();
+    Ok(Content::Sent {
+        tenant: identity.sends_for(named_tenant(headers)?)?.into(),
+        kind,
+        encoding: Encoding::from_header(header_text(headers, encoding)?)?,
+        retries: Retries { key: idempotency_key(headers)?, equal_is_new: !dedups(head)?, ..Retries::default() },
+        partial,
+        preset: Preset { times, ..preset },
+    })
+}
+
+/// The same of a body with records of a backup: its key is 32 hexadecimal digits, and it must have one.
+pub(super) fn restored(headers: &HeaderMap) -> Result<Content, RequestError> {
+    let key = header_text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
+    let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
+    let why = "a request to restore has an Idempotency-Key of 32 hexadecimal digits";
+    let key = key.ok_or_else(|| RequestError::new(StatusCode::BAD_REQUEST, why))?;
+    Ok(Content::Restored { key: Key(key) })
+}
+
+/// Whether an equal body is a retry. The URL goes before the header, and both before the listener's setting.
+fn dedups(head: &request::Parts) -> Result<bool, RequestError> {
+    let query = head.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
+    let of_url = switch(DEDUP_PARAMETER, Params::of_url(query)?.get(DEDUP_PARAMETER))?;
+    let of_header = switch(DEDUP_HEADER, header_text(&head.headers, DEDUP_HEADER)?)?;
+    Ok(of_url.or(of_header).unwrap_or(head.extensions.get::<PortSettings>().is_none_or(|port| !port.equal_is_new)))
+}
+
+fn switch(name: &str, value: Option<&str>) -> Result<Option<bool>, RequestError> {
+    let read = |value: &str| match value.to_ascii_lowercase().as_str() {
+        "true" | "on" | "1" => Ok(true),
+        "false" | "off" | "0" => Ok(false),
+        _ => Err(RequestError::new(StatusCode::BAD_REQUEST, format!("`{name}` must be true or false"))),
+    };
+    value.map(read).transpose()
+}
+
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RequestError> {
+    match header_text(headers, KEY_HEADER)? {
+        Some(key) if key.is_empty() || key.len() > limits::IDEMPOTENCY_KEY_BYTES_MAX => {
+            let most = limits::IDEMPOTENCY_KEY_BYTES_MAX;
+            Err(RequestError::new(StatusCode::BAD_REQUEST, format!("an Idempotency-Key has 1 to {most} bytes")))
+        }
+        key => Ok(key.map(str::to_owned)),
+    }
+}
+
+/// What the address and the headers say of all records: these parameters, and `labels`.
+pub(super) fn preset(head: &request::Parts, parameters: &[&'static str]) -> Result<Preset, RequestError> {
+    let params = Params::of_url(head.uri.query())?;
+    let labels = params.get("labels").or(header_text(&head.headers, LABELS_HEADER)?).unwrap_or_default();
+    let labels: Vec<String> =
+        labels.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+    if labels.len() > limits::LABELS_MAX {
+        return Err(RequestError::new(
+            StatusCode::BAD_REQUEST,
+            format!("`labels` names more than {} fields", limits::LABELS_MAX),
+        ));
+    }
+    let values = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
+    Ok(Preset { values, labels, ..Preset::default() })
+}
+
+/// A body of this kind, of which what is good is stored.
+pub(super) fn content(
+    head: &request::Parts,
+    who: &Identity,
+    kind: BodyKind,
+    preset: Preset,
+) -> Result<Content, RequestError> {
+    let encoding = if kind == BodyKind::OtlpGrpc { "grpc-encoding" } else { header::CONTENT_ENCODING.as_str() };
+    sent_as(head, who, (kind, encoding), true, preset)
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::extract::Request;
+
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(*name, value.parse().unwrap());
+        }
+        headers
+    }
+
+    fn head(pairs: &[(&'static str, &str)]) -> request::Parts {
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.headers = headers(pairs);
+        head
+    }
+
+    fn status(pairs: &[(&'static str, &str)]) -> u16 {
+        sent(&head(pairs), &Identity::anybody(), BodyKind::of_push, true)
+            .map_or_else(|refused| refused.status.as_u16(), |_| 0)
+    }
+
+    #[test]
+    fn headers_say_who_sends_what() {
+        let pairs = [
+            ("content-type", "application/json"),
+            ("content-encoding", "gzip"),
+            ("x-scope-orgid", "team-a"),
+            ("idempotency-key", "k1"),
+        ];
+        let want = Content::Sent {
+            tenant: "team-a".into(),
+            kind: BodyKind::LokiJson,
+            preset: Preset::default(),
+            encoding: Encoding::Gzip,
+            retries: Retries::by_key("k1".to_owned()),
+            partial: true,
+        };
+        assert_eq!(sent(&head(&pairs), &Identity::anybody(), BodyKind::of_push, true), Ok(want));
+        let bare = Content::Sent {
+            tenant: "fake".into(),
+            kind: BodyKind::Records,
+            preset: Preset::default(),
+            encoding: Encoding::Identity,
+            retries: Retries::default(),
+            partial: false,
+        };
+        assert_eq!(sent(&head(&[]), &Identity::anybody(), BodyKind::of_records, false), Ok(bare));
+    }
+
+    #[test]
+    fn a_restored_body_needs_the_key_that_its_content_has() {
+        let key = format!("{:032x}", 7);
+        assert_eq!(restored(&headers(&[("idempotency-key", &key)])), Ok(Content::Restored { key: Key(7) }));
+        for bad in ["7", "", &key.replace('7', "x"), &format!("{key}0")] {
+            assert_eq!(restored(&headers(&[("idempotency-key", bad)])).unwrap_err().status, 400, "{bad:?}");
+        }
+        assert_eq!(restored(&headers(&[])).unwrap_err().status, 400);
+    }
+
+    #[test]
+    fn headers_that_make_no_sense_are_refused() {
+        let json = ("content-type", "application/json");
+        assert_eq!(status(&[json]), 0);
+        assert_eq!(status(&[]), 400);
+        assert_eq!(status(&[("content-type", "nonsense")]), 415);
+        assert_eq!(status(&[json, ("content-encoding", "br")]), 415);
+        assert_eq!(status(&[json, json]), 400);
+        assert_eq!(status(&[json, ("idempotency-key", "")]), 400);
+        assert_eq!(status(&[json, ("idempotency-key", &"k".repeat(limits::IDEMPOTENCY_KEY_BYTES_MAX + 1))]), 400);
+        for bad in ["", "a|b", "a/b", "..", ".", "a b", &"t".repeat(limits::TENANT_BYTES_MAX + 1)] {
+            assert_eq!(status(&[json, ("x-scope-orgid", bad)]), 400, "{bad:?}");
+        }
+        assert_eq!(status(&[json, ("x-scope-orgid", &"t".repeat(limits::TENANT_BYTES_MAX))]), 0);
+    }
+}

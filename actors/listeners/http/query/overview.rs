@@ -1,0 +1,147 @@
+//! Loki's routes that tell what there is: `index/stats`, `index/volume`, `index/volume_range`, `detected_labels`,
+//! `detected_fields`, `detected_field/{name}/values`, `patterns`; and what a client asks about the node itself:
+//! `format_query`, `drilldown-limits`.
+//!
+//! As the query routes, they take GET and a form, and know nothing of what is asked.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::Response;
+use millpond::limits;
+use millpond::normalize::SERVICE_LABELS;
+use millpond::query::QueryError;
+use millpond::query::overview::{FieldParameters, VolumeParameters};
+use millpond::query::parser;
+use millpond::query::plan::Query;
+use millpond::query::time::parse_duration;
+use serde_json::{Value, json};
+
+use super::request::{Asked, LABELS_RANGE_DEFAULT, RANGE_DEFAULT, answer, selectors, text};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::params::Params;
+use crate::listeners::http::common::response::json as answer_json;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::query::QueryGate;
+
+pub(super) fn routes(gate: QueryGate) -> Routes {
+    Routes::builder(RouteClass::Query, gate)
+        .get_or_post("/loki/api/v1/index/stats", RequiredAccess::READ, stats)
+        .get_or_post("/loki/api/v1/index/volume", RequiredAccess::READ, volume)
+        .get_or_post("/loki/api/v1/index/volume_range", RequiredAccess::READ, volume_range)
+        .get_or_post("/loki/api/v1/detected_labels", RequiredAccess::READ, labels)
+        .get_or_post("/loki/api/v1/detected_fields", RequiredAccess::READ, fields)
+        .get_or_post("/loki/api/v1/detected_field/{name}/values", RequiredAccess::READ, values)
+        .get_or_post("/loki/api/v1/patterns", RequiredAccess::READ, patterns)
+        .get_or_post("/loki/api/v1/format_query", RequiredAccess::Authenticated, format_query)
+        .get_or_post("/loki/api/v1/drilldown-limits", RequiredAccess::Authenticated, drilldown_limits)
+        .build()
+}
+
+async fn stats(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "stats", request, |asked| {
+        let (start, end) = asked.range(RANGE_DEFAULT)?;
+        Query::stats(text(&asked.params), start, end)
+    })
+    .await
+}
+
+async fn volume(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "volume", request, |asked| volume_of(asked, false)).await
+}
+
+async fn volume_range(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "volume_range", request, |asked| volume_of(asked, true)).await
+}
+
+fn volume_of(asked: &Asked, ranged: bool) -> Result<Query, QueryError> {
+    let (start, end) = asked.range(RANGE_DEFAULT)?;
+    let params = &asked.params;
+    let by_labels = match params.get("aggregateBy") {
+        None | Some("series") => false,
+        Some("labels") => true,
+        Some(value) => {
+            let expected = "series or labels".to_owned();
+            return Err(QueryError::Parameter { name: "aggregateBy".to_owned(), value: value.to_owned(), expected });
+        }
+    };
+    let (limit, target) = (params.number("limit")?, params.get("targetLabels"));
+    let parameters = VolumeParameters { start, end, step: step(params)?, ranged, limit, target, by_labels };
+    Query::volume(text(params), parameters)
+}
+
+fn step(params: &Params) -> Result<Option<i64>, QueryError> {
+    params.get("step").map(|text| parse_duration("step", text)).transpose()
+}
+
+async fn labels(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "detected_labels", request, |asked| {
+        let (start, end) = asked.range(LABELS_RANGE_DEFAULT)?;
+        Query::detected_labels(&selectors(&asked.params, &["query"]), start, end)
+    })
+    .await
+}
+
+async fn fields(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "detected_fields", request, |asked| fields_of(asked, None)).await
+}
+
+async fn values(gate: QueryGate, request: Request) -> Response {
+    let name = path_param(&request, "name");
+    answer(&gate, "detected_values", request, |asked| fields_of(asked, Some(name))).await
+}
+
+fn fields_of(asked: &Asked, field: Option<String>) -> Result<Query, QueryError> {
+    let (start, end) = asked.range(RANGE_DEFAULT)?;
+    let limit =
+        asked.params.number("limit")?.map_or_else(|| asked.params.number("field_limit"), |limit| Ok(Some(limit)))?;
+    let parameters = FieldParameters { start, end, line_limit: asked.params.number("line_limit")?, limit };
+    Query::detected_fields(text(&asked.params), field, parameters)
+}
+
+async fn patterns(gate: QueryGate, request: Request) -> Response {
+    answer(&gate, "patterns", request, |asked| {
+        let (start, end) = asked.range(RANGE_DEFAULT)?;
+        Query::patterns(text(&asked.params), start, end, step(&asked.params)?)
+    })
+    .await
+}
+
+async fn format_query(_: QueryGate, request: Request) -> Result<Response, RequestError> {
+    let params = Params::of(request).await?;
+    let formatted = parser::parse(text(&params))?.to_string();
+    Ok(answer_json(StatusCode::OK, &json!({ "status": "success", "data": formatted })))
+}
+
+/// A duration as Loki's clients read it.
+fn duration(duration: Duration) -> String {
+    format!("{}s", duration.as_secs())
+}
+
+/// What Grafana's Logs Drilldown wants to know of the node before it shows anything; bounds that Millpond does not have
+/// are `0s`, as Loki writes that there is none.
+async fn drilldown_limits(gate: QueryGate, _: Request) -> Response {
+    let site = gate.site();
+    let retention = site.config.cluster.retention.policy(site.board.shards());
+    let limits: Value = json!({
+        "discover_log_levels": true,
+        "discover_service_name": SERVICE_LABELS,
+        "log_level_fields": ["level", "severity", "lvl"],
+        "max_entries_limit_per_query": limits::RECORDS_PER_ANSWER.1,
+        "max_line_size_truncate": false,
+        "max_query_bytes_read": "0B",
+        "max_query_length": "0s",
+        "max_query_lookback": "0s",
+        "max_query_range": "0s",
+        "max_query_series": limits::SERIES_MAX,
+        "metric_aggregation_enabled": false,
+        "pattern_persistence_enabled": true,
+        "query_timeout": duration(limits::QUERY_DEADLINE),
+        "retention_period": duration(retention.age.unwrap_or_default()),
+        "volume_enabled": true,
+        "volume_max_series": limits::VOLUME_SERIES.1,
+    });
+    let body = json!({ "limits": limits, "pattern_ingester_enabled": true, "version": site.build.version });
+    answer_json(StatusCode::OK, &body)
+}

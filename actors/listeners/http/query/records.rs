@@ -1,0 +1,116 @@
+//! `GET /api/v1/shards/{id}/records?from=OFFSET&limit=N&source=leader|local`: records of a shard in the order of their
+//! offsets, one JSON object a line, or with `Accept: application/json` one object with all of them. Without `from` they
+//! begin with the first that is left; an offset that retention has removed is answered with 410.
+//!
+//! The headers `x-millpond-next-offset` and `x-millpond-end-offset` say where to go on and where the shard ends.
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use millpond::limits;
+use millpond::query::QueryError;
+use millpond::query::answer::{offsets_json, offsets_ndjson};
+use millpond::query::merge::{AnswerRecord, records as answer_records};
+use millpond::query::partial::{Found, FoundRecords, Partial};
+use millpond::query::plan::OffsetQuery;
+use tokio::time::Instant;
+
+use super::request::scope;
+use super::streaming;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::params::{Params, parse_shard};
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::query::{Page, QueryGate, Source};
+
+/// Records of an answer whose request does not say.
+const LIMIT_DEFAULT: u64 = 1_000;
+
+pub(super) fn routes(gate: QueryGate) -> Routes {
+    Routes::builder(RouteClass::Query, gate)
+        .get("/api/v1/shards/{shard}/records", RequiredAccess::READ, records)
+        .build()
+}
+
+async fn records(gate: QueryGate, request: Request) -> Response {
+    let shard = path_param(&request, "shard");
+    let began = Instant::now();
+    let whole = wants_one_object(request.headers());
+    let read = async {
+        let scope = scope(&gate, &request)?;
+        let params = Params::of(request).await?;
+        let shards = gate.site().board.shards();
+        let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
+        let (query, source) = plan(&params)?;
+        gate.records(shard, query, source, scope).await.map_err(RequestError::from)
+    };
+    let response = match read.await {
+        Ok(page) => answer(page, whole),
+        Err(refused) => refused.into_response(),
+    };
+    gate.site().metrics.queried("records", response.status().as_u16(), began.elapsed());
+    response
+}
+
+fn wants_one_object(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or("");
+    accept.split(',').any(|kind| kind.split(';').next().unwrap_or("").trim() == "application/json")
+}
+
+fn plan(params: &Params) -> Result<(OffsetQuery, Source), QueryError> {
+    let limit = params.number("limit")?.unwrap_or(LIMIT_DEFAULT);
+    let most = limits::RECORDS_BY_OFFSET_MAX;
+    if limit == 0 || limit > most as u64 {
+        return Err(QueryError::TooManyRecords { limit, max: most });
+    }
+    let limit = u32::try_from(limit).expect("at most RECORDS_BY_OFFSET_MAX");
+    let source = match params.get("source") {
+        None | Some("leader") => Source::Leader,
+        Some("local") => Source::Local,
+        Some(value) => {
+            let expected = "leader or local".to_owned();
+            return Err(QueryError::Parameter { name: "source".to_owned(), value: value.to_owned(), expected });
+        }
+    };
+    Ok((OffsetQuery { logs: None, from: params.number("from")?, limit }, source))
+}
+
+fn answer(page: Page, whole: bool) -> Response {
+    let (shard, end) = (page.partial().shard, page.partial().end);
+    let Found::Records(FoundRecords { next, .. }) = page.partial().found else {
+        let why = "the shard answered another kind of request".to_owned();
+        return RequestError::from(QueryError::Unavailable { shard, why }).into_response();
+    };
+    let reply = page.answered(|partial| {
+        let records = records_of(partial);
+        if whole { offsets_json(shard, records, next, end) } else { offsets_ndjson(records) }
+    });
+    let mut response = Response::new(streaming::body(reply));
+    let headers = response.headers_mut();
+    let kind = if whole { "application/json" } else { "application/x-ndjson" };
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert("x-millpond-next-offset", next.into());
+    headers.insert("x-millpond-end-offset", end.into());
+    response
+}
+
+fn records_of(partial: Partial) -> Vec<AnswerRecord> {
+    let Partial { shard, found, .. } = partial;
+    if let Found::Records(found) = found { answer_records(shard, found) } else { Vec::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_have_defaults_and_bounds() {
+        let plan = |query: &str| plan(&Params::of_url(Some(query)).unwrap());
+        let (query, source) = plan("").unwrap();
+        assert_eq!((query.from, query.limit, source), (None, 1_000, Source::Leader));
+        let (query, source) = plan("from=7&limit=5000&source=local").unwrap();
+        assert_eq!((query.from, query.limit, source), (Some(7), 5_000, Source::Local));
+        for wrong in ["limit=0", "limit=99999999", "from=-1", "source=elsewhere"] {
+            assert!(plan(wrong).is_err(), "{wrong}");
+        }
+    }
+}

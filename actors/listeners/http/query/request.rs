@@ -1,0 +1,190 @@
+//! The request flow that the query routes share: reads the tenant scope and common parameters, runs the query and records its metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use millpond::access::AccessError;
+use millpond::id::Level;
+use millpond::query::QueryError;
+use millpond::query::answer::Encoding;
+use millpond::query::plan::Query;
+use millpond::query::tenant_label::TENANT_LABEL;
+use millpond::query::time::{parse_duration, parse_time};
+use millpond::retention::Hidden;
+use tokio::time::Instant;
+
+use super::streaming;
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::caller_identity;
+use crate::listeners::http::common::headers::named_tenant;
+use crate::listeners::http::common::params::{Params, decode_segment};
+use crate::query::{QueryGate, Question, Scope};
+
+/// Says how metadata is to be shown.
+const FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
+const CATEGORIZE: &str = "categorize-labels";
+/// Kinds of queries, as they are counted.
+pub(super) const RANGE: &str = "range";
+pub(super) const INSTANT: &str = "instant";
+/// How far back a query looks that does not say.
+pub(super) const RANGE_DEFAULT: Duration = Duration::from_secs(3_600);
+/// How far back labels are looked for where the request does not say.
+pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
+
+/// What a request says besides its parameters.
+pub(super) struct Asked {
+    scope: Scope,
+    encoding: Encoding,
+    pub(super) params: Params,
+    pub(super) now: i64,
+}
+
+impl Asked {
+    async fn of(gate: &QueryGate, request: Request) -> Result<Self, RequestError> {
+        let scope = scope(gate, &request)?;
+        let encoding = encoding(request.headers());
+        let in_path = decode_segment(request.uri().path()).is_ok_and(|path| path.contains(TENANT_LABEL));
+        let params = Params::of(request).await?;
+        if in_path || params.mention(TENANT_LABEL) {
+            require_tenant_label(&scope)?;
+        }
+        Ok(Self { scope, encoding, params, now: gate.site().env.clock.now() })
+    }
+
+    /// Start and end: by default the time before now, `since` instead of a start.
+    pub(super) fn range(&self, default: Duration) -> Result<(i64, i64), QueryError> {
+        let end = time(&self.params, "end", self.now)?;
+        let default = i64::try_from(default.as_nanos()).unwrap_or(i64::MAX);
+        let since = self.params.get("since").map_or(Ok(default), |text| parse_duration("since", text))?;
+        Ok((time(&self.params, "start", end.saturating_sub(since))?, end))
+    }
+}
+
+/// Whose records a request is about, and which of their streams.
+pub(super) fn scope(gate: &QueryGate, request: &Request) -> Result<Scope, RequestError> {
+    let identity = caller_identity(request)?;
+    let tenant = identity.asks_of(named_tenant(request.headers())?)?;
+    let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.level());
+    let scope = Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen, tenant_label: false };
+    if scope.has_several_tenants() && level < Level::ACCESS {
+        let why = "records of several tenants are searched once `millpond upgrade finish` was run";
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    Ok(Scope { tenant_label: scope.has_several_tenants() && level >= Level::TENANT_LABEL, ..scope })
+}
+
+/// Checks a request that mentions the tenant label. During an upgrade shards do not add the label, and the answer would be wrong.
+pub(super) fn require_tenant_label(scope: &Scope) -> Result<(), RequestError> {
+    if scope.has_several_tenants() && !scope.tenant_label {
+        let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
+        return Err(RequestError::new(StatusCode::CONFLICT, why));
+    }
+    Ok(())
+}
+
+pub(super) fn time(params: &Params, name: &str, default: i64) -> Result<i64, QueryError> {
+    params.get(name).map_or(Ok(default), |text| parse_time(name, text))
+}
+
+/// How a client wants to see metadata.
+pub(super) fn encoding(headers: &HeaderMap) -> Encoding {
+    let flags = headers.get_all(FLAGS_HEADER).iter().filter_map(|value| value.to_str().ok());
+    let categorize = flags.flat_map(|flags| flags.split(',')).any(|flag| flag.trim() == CATEGORIZE);
+    if categorize { Encoding::Categorized } else { Encoding::Folded }
+}
+
+/// The query of a request; an empty one is refused as such.
+pub(super) fn text(params: &Params) -> &str {
+    params.get("query").unwrap_or("")
+}
+
+/// The selectors of a request; none where one of them is `{}`, which clients send before anything is chosen: it selects
+/// every stream.
+pub(super) fn selectors<'a>(params: &'a Params, names: &[&str]) -> Vec<&'a str> {
+    let selects_all = |text: &str| text.chars().filter(|c| !c.is_whitespace()).eq("{}".chars());
+    if params.all(names).any(selects_all) { Vec::new() } else { params.all(names).collect() }
+}
+
+/// Counts a request that nobody waits for any more, as Nginx and Loki name it.
+struct Leaving<'a> {
+    gate: &'a QueryGate,
+    kind: &'static str,
+    began: Instant,
+    status: u16,
+}
+
+const CLIENT_LEFT: u16 = 499;
+
+impl Drop for Leaving<'_> {
+    fn drop(&mut self) {
+        self.gate.site().metrics.queried(self.kind, self.status, self.began.elapsed());
+    }
+}
+
+/// Asks what `plan` makes of a request, and counts what came of it.
+pub(super) async fn answer(
+    gate: &QueryGate,
+    kind: &'static str,
+    request: Request,
+    plan: impl FnOnce(&Asked) -> Result<Query, QueryError>,
+) -> Response {
+    let mut leaving = Leaving { gate, kind, began: Instant::now(), status: CLIENT_LEFT };
+    let asked = async {
+        let asked = Asked::of(gate, request).await?;
+        let query = plan(&asked)?;
+        let partial = asked.params.flag("partial")?;
+        // The other answers have no place for it.
+        let explain = matches!(kind, RANGE | INSTANT) && asked.params.flag("explain")?;
+        if explain && asked.scope.is_narrowed() {
+            return Err(AccessError::Narrowed { name: asked.scope.who.to_string() }.into());
+        }
+        let question = Question { query, scope: asked.scope, partial, encoding: asked.encoding, explain };
+        gate.ask(question).await.map_err(RequestError::from)
+    };
+    let response = match asked.await {
+        Ok(reply) => {
+            let mut response = Response::new(streaming::body(reply));
+            let json = HeaderValue::from_static("application/json; charset=utf-8");
+            response.headers_mut().insert(header::CONTENT_TYPE, json);
+            response
+        }
+        Err(refused) => refused.into_response(),
+    };
+    leaving.status = response.status().as_u16();
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_selector_selects_every_stream() {
+        let chosen = |text: &str| {
+            let params = Params::of_url(Some(text)).unwrap();
+            selectors(&params, &["match[]"]).into_iter().map(str::to_owned).collect::<Vec<_>>()
+        };
+        assert_eq!(chosen("match[]=%7Ba%3D%22b%22%7D"), [r#"{a="b"}"#]);
+        assert_eq!(chosen("match[]=%7Ba%3D%22b%22%7D&match[]=%7B+%7D"), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_loss_may_be_asked_again_and_a_mistake_may_not() {
+        let shard = millpond::id::ShardId(1);
+        let unavailable = QueryError::Unavailable { shard, why: "no leader is known".into() };
+        let response = RequestError::from(unavailable).into_response();
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert!(response.headers().contains_key(header::RETRY_AFTER));
+        let busy = RequestError::from(QueryError::Busy { running: 1, queued: 1 }).into_response();
+        assert_eq!(busy.status(), StatusCode::TOO_MANY_REQUESTS);
+        assert_eq!(RequestError::from(QueryError::Deadline).into_response().status(), StatusCode::GATEWAY_TIMEOUT);
+        let storage = QueryError::Storage { shard, what: "unreadable".into() };
+        assert_eq!(RequestError::from(storage).into_response().status(), StatusCode::INTERNAL_SERVER_ERROR);
+        let response = RequestError::from(QueryError::LogsAtInstant).into_response();
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        assert!(!response.headers().contains_key(header::RETRY_AFTER));
+    }
+}

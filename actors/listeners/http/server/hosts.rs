@@ -1,0 +1,95 @@
+//! Under which names a node answers.
+//!
+//! A browser lets a page read whatever has the same name as the page. Who owns a name may point it at this node once the page is
+//! there, and the page reads the node as if it were its own site. So a request counts only under a name that is the node's, or
+//! under an address, which nobody can point elsewhere. This holds for reads as well. Without a name there is no page: health
+//! checks of HTTP/1.0 pass.
+
+use std::collections::BTreeSet;
+
+use axum::http::{HeaderMap, StatusCode, header};
+use millpond::config::{Authority, Host, HostPort};
+
+use crate::board::Board;
+use crate::listeners::error::RequestError;
+use crate::site::Site;
+
+/// The names of a node and of its cluster.
+#[derive(Debug)]
+pub(super) struct AllowedHosts {
+    configured: BTreeSet<Host>,
+    board: Board,
+}
+
+impl AllowedHosts {
+    /// Those that the configuration of a node has, and those that its cluster comes to know.
+    pub(super) fn new(site: &Site) -> Self {
+        Self { configured: site.config.hosts(), board: site.board.clone() }
+    }
+
+    fn know(&self, host: &Host) -> bool {
+        matches!(host, Host::Address(_))
+            || host.is_localhost()
+            || self.configured.contains(host)
+            || self.is_member(host)
+    }
+
+    /// Whether a node has this name that joined the cluster after the files were written.
+    fn is_member(&self, host: &Host) -> bool {
+        let cluster = self.board.cluster().borrow().clone();
+        cluster.members().iter().any(|(node, member)| {
+            let addresses = [Some(member.address.clone()), self.board.address(*node)];
+            let hosts = addresses.into_iter().flatten().filter_map(|address| HostPort::try_from(address).ok()?.host());
+            hosts.into_iter().any(|known| known == *host)
+        })
+    }
+
+    /// Refuses a request for a host that is not this node, nor another of its cluster.
+    pub(super) fn judge(&self, headers: &HeaderMap) -> Result<(), RequestError> {
+        let mut named = headers.get_all(header::HOST).iter();
+        let Some(value) = named.next().filter(|value| !value.is_empty()) else { return Ok(()) };
+        if named.next().is_some() {
+            return Err(RequestError::new(StatusCode::BAD_REQUEST, "the header host came twice"));
+        }
+        let text = String::from_utf8_lossy(value.as_bytes());
+        if Authority::parse(&text).is_some_and(|asked| self.know(&asked.host)) {
+            return Ok(());
+        }
+        let why = format!(
+            "this node is not known as `{}`: add the name to `hosts` in the node file, or use the node's IP address",
+            text.escape_debug()
+        );
+        Err(RequestError::new(StatusCode::MISDIRECTED_REQUEST, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use millpond::cluster::{Cluster, Command, cluster_id};
+    use millpond::config::Config;
+    use millpond::id::{Index, NodeId, ReplicaId, StoreId};
+
+    use super::*;
+    use crate::metrics;
+
+    #[test]
+    fn a_node_that_joined_later_is_known_by_its_address() {
+        let board = Board::new(NodeId(1), 1, &metrics::tests::tree(false));
+        let names = AllowedHosts { configured: Config::single().hosts(), board: board.clone() };
+        let known = |host: &str| names.know(&Authority::parse(host).unwrap().host);
+        assert!(known("node-1:3100") && !known("late.example:3100"));
+        let stores = [(NodeId(1), StoreId(1))].into();
+        let member = |address: &str| millpond::cluster::Member::new(StoreId(1), address.to_owned(), String::new());
+        let form = Command::Form {
+            cluster: cluster_id(&stores),
+            members: [(NodeId(1), member("late.example:4100"))].into(),
+            highest_replica: ReplicaId(1),
+        };
+        let mut cluster = Cluster::default();
+        cluster.apply(Index(1), &form.encode()).unwrap();
+        board.cluster_is(Arc::new(cluster));
+        assert!(known("Late.Example:3100") && !known("later.example:3100"));
+    }
+}

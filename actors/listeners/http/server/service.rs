@@ -1,0 +1,259 @@
+//! Serves one HTTP request: checks its headers, authenticates and authorizes it, dispatches it to its route, and audits the result.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody as _};
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use millpond::access::{AccessError, Identity};
+use millpond::class::Class;
+use millpond::limits;
+use tower::{ServiceExt as _, service_fn};
+use tower_http::compression::predicate::SizeAbove;
+use tower_http::compression::{Compression, CompressionLevel};
+
+use super::hosts::AllowedHosts;
+use super::origins::OriginPolicy;
+use super::{head, paths};
+use crate::audit::{Asked, Audit};
+use crate::listeners::error::RequestError;
+use crate::listeners::http::auth::credentials::Credentials;
+use crate::listeners::http::auth::{Authenticator, ConnectionInfo, challenge};
+use crate::listeners::http::common::body::drain;
+use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteMatch, Routes};
+use crate::listeners::http::websocket;
+use crate::listeners::ingest_handler::IngestHandler;
+use crate::listeners::port::PortSettings;
+use crate::metrics::Metrics;
+use crate::site::Site;
+
+const UNKNOWN_PATH: &str = "nothing is served at this path: records go to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records, questions to \
+/loki/api/v1/query_range; /ready, /metrics and /api/v1/status tell of this node; the web page is at /";
+
+const NO_FREE_SLOT: &str =
+    "this node has no more connections to spare (`limits.connections_max`): try again, or ask another node";
+
+/// Serves a route table. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct HttpService {
+    shared: Arc<ServiceState>,
+    port: PortSettings,
+    /// True for a connection on a reserved slot, which may use only admin routes.
+    is_reserved: bool,
+}
+
+#[derive(Debug)]
+struct ServiceState {
+    routes: Routes,
+    hosts: AllowedHosts,
+    ingest_origins: OriginPolicy,
+    query_origins: OriginPolicy,
+    admin_origins: OriginPolicy,
+    authenticator: Arc<Authenticator>,
+    audit: Audit,
+    metrics: Arc<Metrics>,
+    ingest: IngestHandler,
+}
+
+impl HttpService {
+    pub fn new(site: &Site, routes: Routes, authenticator: Authenticator, audit: Audit, ingest: IngestHandler) -> Self {
+        let shared = ServiceState {
+            routes,
+            hosts: AllowedHosts::new(site),
+            ingest_origins: OriginPolicy::new(RouteClass::Ingest, &site.config),
+            query_origins: OriginPolicy::new(RouteClass::Query, &site.config),
+            admin_origins: OriginPolicy::new(RouteClass::Admin, &site.config),
+            authenticator: Arc::new(authenticator),
+            audit,
+            metrics: Arc::clone(&site.metrics),
+            ingest,
+        };
+        Self { shared: Arc::new(shared), port: PortSettings::default(), is_reserved: false }
+    }
+
+    /// Returns the service for a port with these settings.
+    pub(super) fn for_port(&self, port: PortSettings) -> Self {
+        Self { port, ..self.clone() }
+    }
+
+    /// Returns the service for a connection on a reserved slot.
+    pub(super) fn for_reserved_slot(&self) -> Self {
+        Self { is_reserved: true, ..self.clone() }
+    }
+
+    pub fn routes(&self) -> &Routes {
+        &self.shared.routes
+    }
+
+    /// Returns the handler that the stream and datagram listeners share with HTTP.
+    pub fn ingest_handler(&self) -> &IngestHandler {
+        &self.shared.ingest
+    }
+
+    /// Authenticates a client whose protocol cannot carry a token. Returns `None` if it may not send records.
+    pub(crate) fn authenticate_sender(&self, connection: &ConnectionInfo) -> Option<Identity> {
+        self.shared.authenticator.sender(connection)
+    }
+
+    /// Counts and audits a connection that failed authentication before it sent a request.
+    pub(crate) fn record_rejected_connection(&self, protocol: &str, from: IpAddr, why: &str) {
+        if !self.is_reserved {
+            self.shared.metrics.login_failed();
+        }
+        self.shared.audit.refused(Asked::to_send(protocol, from), StatusCode::UNAUTHORIZED.as_u16(), why);
+    }
+
+    /// Returns true if an ingest route will serve this request.
+    pub(super) fn is_ingest(&self, method: &Method, path: &str) -> bool {
+        let route = self.routes().resolve(method, paths::canonical(self.routes(), method, path).0);
+        !self.is_reserved && route.is_some_and(|route| route.class() == RouteClass::Ingest)
+    }
+
+    pub async fn serve(&self, request: Request, connection: &ConnectionInfo) -> Response {
+        let ServiceState { routes, hosts, authenticator, audit, .. } = &*self.shared;
+        let (mut head, body) = request.into_parts();
+        if let Err(error) = head::judge(&head).and_then(|()| hosts.judge(&head.headers)) {
+            drain(body);
+            return error.into_response();
+        }
+        paths::rewrite(routes, &mut head);
+        websocket::unpack_headers(&mut head.headers);
+        let route = routes.resolve(&head.method, head.uri.path());
+        let access = RequiredAccess::of(route);
+        let (identity, credentials) = match authenticator.admit(&head, access, connection).await {
+            Ok(admitted) => admitted,
+            Err(error) => {
+                drain(body);
+                return self.deny(route, &head, connection, error.who().unwrap_or_default(), &error);
+            }
+        };
+        // Without authentication nothing is audited and no credentials expire, so the headers are not needed again.
+        let saved_head = authenticator.authenticates().then(|| head.clone());
+        let changes = access.changes(&head.method);
+        if self.port != PortSettings::default() {
+            head.extensions.insert(self.port.clone());
+        }
+        let mut request = Request::from_parts(head, credentials.limit_request(body));
+        let name = Arc::clone(&identity.name);
+        let response = match route.filter(|route| !self.is_reserved || route.class() == RouteClass::Admin) {
+            Some(route) if route.class() == RouteClass::Ingest => self.dispatch(route, request, identity).await,
+            route => {
+                request.extensions_mut().insert(credentials.clone());
+                request.extensions_mut().insert(authenticator.needs_token(connection));
+                let response = self.dispatch_compressed(route, request, identity);
+                // A change that was proposed is reported and audited, even if it revoked the token of this request.
+                if changes { response.await } else { while_valid(&credentials, response).await }
+            }
+        };
+        let Some(head) = saved_head else { return response };
+        if let Some(error) = credentials.ended() {
+            return self.deny(route, &head, connection, &name, error);
+        }
+        // The batches of a restore are changes too. The audit log aggregates equal outcomes, so they produce few records.
+        if changes || response.status() == StatusCode::FORBIDDEN {
+            audit.answered(self.audit_request(&head, connection, &name), &response);
+        }
+        response
+    }
+
+    /// Applies the origin policy of a route and runs its handler.
+    async fn dispatch(&self, route: RouteMatch<'_>, request: Request, identity: Arc<Identity>) -> Response {
+        let origins = match route.class() {
+            RouteClass::Ingest => &self.shared.ingest_origins,
+            RouteClass::Query => &self.shared.query_origins,
+            RouteClass::Admin => &self.shared.admin_origins,
+        };
+        origins.guard(request, |request| route.serve(request, identity)).await
+    }
+
+    /// Like [`Self::dispatch`], but also serves requests without a route, and compresses the response if the client accepts that.
+    fn dispatch_compressed<'s>(
+        &'s self,
+        route: Option<RouteMatch<'s>>,
+        request: Request,
+        identity: Arc<Identity>,
+    ) -> BoxFuture<'s, Response> {
+        let service = service_fn(move |request: Request| {
+            let identity = Arc::clone(&identity);
+            async move {
+                let is_head = request.method() == Method::HEAD;
+                let response = match route {
+                    Some(route) => self.dispatch(route, request, identity).await,
+                    None => self.fallback(request),
+                };
+                Ok::<_, Infallible>(with_content_length(response, is_head))
+            }
+        });
+        let service = Compression::new(service).quality(CompressionLevel::Fastest);
+        let compressed = service.compress_when(SizeAbove::new(limits::COMPRESSED_FROM_BYTES)).oneshot(request);
+        compressed.map(|Ok(response)| response.map(Body::new)).boxed()
+    }
+
+    /// Responds to a request for which this connection has no route.
+    fn fallback(&self, request: Request) -> Response {
+        drain(request.into_body());
+        if self.is_reserved {
+            let mut response = RequestError::new(StatusCode::SERVICE_UNAVAILABLE, NO_FREE_SLOT).into_response();
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            return response;
+        }
+        self.shared.metrics.unknown_path();
+        RequestError::new(StatusCode::NOT_FOUND, UNKNOWN_PATH).into_response()
+    }
+
+    /// Audits a denied request, and formats the error in the protocol of its route.
+    fn deny(
+        &self,
+        route: Option<RouteMatch<'_>>,
+        head: &Parts,
+        connection: &ConnectionInfo,
+        name: &str,
+        cause: &AccessError,
+    ) -> Response {
+        let error = RequestError::from(cause.clone());
+        // A retryable error means that the credentials could not be checked.
+        if cause.class() != Class::Retry {
+            self.shared.audit.refused(self.audit_request(head, connection, name), error.status.as_u16(), &error.why);
+        }
+        let mut response = match route {
+            Some(route) => route.reject(head, error),
+            None => error.into_response(),
+        };
+        challenge(&head.headers, response.headers_mut());
+        response
+    }
+
+    fn audit_request(&self, head: &Parts, connection: &ConnectionInfo, name: &str) -> Asked {
+        let path = paths::audited_path(self.routes(), &head.method, head.uri.path());
+        Asked::of(paths::short(head.method.as_str()), &path, connection.address, name)
+    }
+}
+
+/// Waits for a response, but cancels it, or later its body, if the credentials are revoked or expire.
+async fn while_valid(credentials: &Credentials, response: BoxFuture<'_, Response>) -> Response {
+    tokio::select! {
+        biased;
+        response = response => {
+            // A body of known length is already complete.
+            response.map(|body| if body.size_hint().exact().is_some() { body } else { credentials.limit_response(body) })
+        }
+        error = credentials.ends() => RequestError::from(error).into_response(),
+    }
+}
+
+/// Sets `Content-Length` if the length is known, and removes the body from the response to a HEAD request.
+fn with_content_length(mut response: Response, is_head: bool) -> Response {
+    if let Some(length) = response.body().size_hint().exact() {
+        response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
+    if is_head {
+        *response.body_mut() = Body::empty();
+    }
+    response
+}
