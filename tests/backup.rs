@@ -12,8 +12,8 @@ use std::process::Output;
 
 use hyper_util::rt::TokioIo;
 use millpond::backup::Manifest;
-use millpond_actors::client::http::{Outcome, StreamBody, encode};
-use millpond_actors::client::observe::{self, Source};
+use millpond_actors::testbed::observe::{self, Source};
+use millpond_client::http::{Outcome, StreamBody, encode};
 use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::StatusCode;
 use millpond::limits::HEADER_TIMEOUT;
-use millpond_actors::client::http::{Answer, StreamBody, encode};
+use millpond_client::http::{Answer, StreamBody, encode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};

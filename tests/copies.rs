@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use harness::{Load, Producers, SOON, World, wait_until};
 use millpond::id::ShardId;
-use millpond_actors::board::Standing;
+use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};
 
 /// Heads are sealed while the test runs, so that what comes must copy segments.
@@ -46,13 +46,13 @@ impl World {
     }
 
     /// Waits until some replica of each of two shards has so many bytes.
-    async fn shards_have(&self, what: &str, least: u64, bytes_of: impl Fn(&Standing) -> u64) {
+    async fn shards_have(&self, what: &str, least: u64, bytes_of: impl Fn(&ReplicaStatus) -> u64) {
         let bytes_of = &bytes_of;
         wait_until(what, FILLED_WITHIN, || async move {
             let mut most = [0_u64; 2];
             for node in 1..=4 {
                 let body = self.get(node, "/api/v1/replicas").await.body;
-                let standings: Vec<Standing> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+                let standings: Vec<ReplicaStatus> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
                 for standing in standings.iter().filter(|standing| standing.shard.0 < 2) {
                     let most = &mut most[standing.shard.0 as usize];
                     *most = bytes_of(standing).max(*most);
@@ -70,7 +70,7 @@ impl World {
             let mut held = Vec::new();
             for node in 1..=4 {
                 let body = self.get(node, "/api/v1/replicas").await.body;
-                let standings: Vec<Standing> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+                let standings: Vec<ReplicaStatus> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
                 let of_shards = standings.iter().filter(|standing| standing.shard.0 < 2 && standing.segments > 0);
                 held.extend(of_shards.map(|standing| (standing.shard, standing.segments, standing.segment_bytes)));
             }
@@ -127,7 +127,7 @@ impl World {
     /// Waits until a shard's replica on a node votes.
     async fn at_home(&self, ask: u64, shard: u32, on: u64) {
         wait_until("the replica is at home", SOON, || async {
-            let views = millpond_actors::client::observe::shards(&self.client, &self.url(ask)).await;
+            let views = millpond_actors::testbed::observe::shards(&self.client, &self.url(ask)).await;
             let views = views.map_err(|error| error.to_string())?;
             let view = views.into_iter().find(|view| view.shard == shard).ok_or("no such shard")?;
             let moves = self.members(ask).await?.moves;
@@ -144,10 +144,10 @@ async fn a_copy_whose_source_is_killed_or_frozen_goes_on_from_another_node() {
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::bulk());
     // No more than that: all of it is read back at the end.
-    let stored = |standing: &Standing| standing.segment_bytes + standing.head_bytes;
+    let stored = |standing: &ReplicaStatus| standing.segment_bytes + standing.head_bytes;
     world.shards_have("enough is stored", 2 * WORTH_A_COPY, stored).await;
     let produced = producers.stop().await;
-    let sealed = |standing: &Standing| if standing.trimmed.0 > 0 { standing.segment_bytes } else { 0 };
+    let sealed = |standing: &ReplicaStatus| if standing.trimmed.0 > 0 { standing.segment_bytes } else { 0 };
     world.shards_have("both shards are worth a copy", WORTH_A_COPY, sealed).await;
 
     world.at_rest().await;

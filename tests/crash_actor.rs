@@ -6,7 +6,7 @@ mod harness;
 
 use std::time::Duration;
 
-use millpond_actors::tree::{ActorReport, ActorState};
+use millpond_api::tree::{ActorReport, ActorState};
 use tokio::time::Instant;
 
 use harness::{Load, Producers, SOON, World, wait_until};

@@ -69,7 +69,7 @@ async fn operators_are_served_beside_any_number_of_silent_clients() {
         world.run(command).await;
     }
     for path in ["/livez", "/ready", "/metrics"] {
-        let answer = millpond_actors::client::http::Client::new(SOON).get(&format!("{url}{path}")).await.unwrap();
+        let answer = millpond_client::http::Client::new(SOON).get(&format!("{url}{path}")).await.unwrap();
         assert_eq!(answer.status, StatusCode::OK, "{path}: {}", answer.text());
     }
     drop(silent);

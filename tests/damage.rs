@@ -11,8 +11,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use millpond_actors::client::http::{Outcome, StreamBody, encode};
-use millpond_actors::client::observe::Source;
+use millpond_actors::testbed::observe::Source;
+use millpond_client::http::{Outcome, StreamBody, encode};
 
 use harness::{SOON, World, files, metric, now, wait_until};
 

@@ -46,14 +46,13 @@ const CORE: [Rule; 32] = [
 ];
 
 /// The rooms of `actors/`.
-const ACTORS: [Rule; 33] = [
-    ("allocator", ""),
+const ACTORS: [Rule; 32] = [
     ("clock", ""),
     ("moment", ""),
     ("tree", ""),
-    ("supervision", "clock moment tree"),
+    ("supervision", "clock moment"),
     ("env", "clock supervision"),
-    ("metrics", "clock supervision tree"),
+    ("metrics", "clock supervision"),
     ("links", "env supervision"),
     ("tls", "env metrics supervision"),
     ("transport", "env links supervision tls"),
@@ -66,17 +65,17 @@ const ACTORS: [Rule; 33] = [
     ("site", "board clock env links log_writer messages metrics supervision"),
     ("host", "board clock env supervision"),
     ("shards", "board env links log_writer machine messages metrics site supervision"),
-    ("metadata", "board env links messages shards site supervision tree"),
+    ("metadata", "board env links messages shards site supervision"),
     ("ingest", "board env links messages metrics site supervision"),
     ("query", "board env links messages metrics shards site supervision"),
     ("backup", "env links messages moment shards site supervision"),
     ("audit", "env ingest supervision"),
-    ("live", "board links site supervision tree"),
+    ("live", "board links site supervision"),
     (
         "listeners",
-        "audit backup board clock env ingest issuers links live messages metadata metrics moment query secrets site supervision tls tree",
+        "audit backup board clock env ingest issuers links live messages metadata metrics moment query secrets site supervision tls",
     ),
-    ("client", "clock tls"),
+    ("testbed", "tls"),
     (
         "node",
         "audit backup host ingest issuers links listeners log_writer metadata query shards site supervision tls transport",
@@ -88,8 +87,25 @@ const ACTORS: [Rule; 33] = [
          shards site supervision tls transport",
     ),
     ("lib", ""),
-    ("commands", "backup board boot client env host listeners moment secrets supervision tls tree"),
+    ("commands", "backup boot env host moment secrets supervision testbed tls tree"),
     ("main", ""),
+];
+
+/// The directories of `actors/` that are crates of their own. Cargo checks their imports.
+const NESTED_CRATES: [&str; 3] = ["allocator", "api", "client"];
+
+/// The modules of `actors/listeners/http/`.
+const HTTP: [Rule; 10] = [
+    ("common", ""),
+    ("routes", "common"),
+    ("auth", "common routes"),
+    ("websocket", "auth"),
+    ("server", "auth common routes websocket"),
+    ("ingest", "common routes"),
+    ("query", "auth common routes websocket"),
+    ("admin", "auth common routes websocket"),
+    ("web", "ingest routes"),
+    ("mod", ""),
 ];
 
 /// What makes a core that is told the time and its draws depend on where it runs.
@@ -151,12 +167,12 @@ fn room_of(path: &Path, folder: &str) -> String {
 
 /// The rooms named after `crate::`, also within braces: `crate::{id, label::Labels}`. The binary names those of its library after
 /// `millpond_actors::`.
-fn imports(code: &str) -> Vec<String> {
+fn imports(code: &str, prefix: &str) -> Vec<String> {
     let code = code.replace("millpond_actors::", "crate::");
     let mut rooms = Vec::new();
     let name =
         |text: &str| text.chars().take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '_').collect();
-    for after in code.split("crate::").skip(1) {
+    for after in code.split(prefix).skip(1) {
         let Some(group) = after.strip_prefix('{') else {
             rooms.push(name(after));
             continue;
@@ -182,17 +198,20 @@ fn imports(code: &str) -> Vec<String> {
 
 /// Where a folder does not keep to its table: imports that it does not allow, rooms that it lacks, and what it allows and no
 /// file needs.
-fn breaches(folder: &str, table: &[Rule]) -> Vec<String> {
+fn breaches(folder: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
     let table: BTreeMap<&str, BTreeSet<&str>> =
         table.iter().map(|(room, may)| (*room, may.split_whitespace().collect())).collect();
     let (mut wrong, mut unused) = (Vec::new(), table.clone());
     for path in sources(folder).into_iter().filter(|path| !is_test(path)) {
         let room = room_of(&path, folder);
+        if folder == "actors" && NESTED_CRATES.contains(&room.as_str()) {
+            continue;
+        }
         let Some(may) = table.get(room.as_str()) else {
             wrong.push(format!("{}: the table has no room `{room}`", path.display()));
             continue;
         };
-        for import in imports(&code_of(&path)).iter().filter(|import| **import != room) {
+        for import in imports(&code_of(&path), prefix).iter().filter(|import| **import != room) {
             unused.get_mut(room.as_str()).unwrap().remove(import.as_str());
             if table.contains_key(import.as_str()) && !may.contains(import.as_str()) {
                 wrong.push(format!("{}: `{room}` imports `{import}`", path.display()));
@@ -218,13 +237,18 @@ fn upside_down(table: &[Rule]) -> Vec<String> {
 
 #[test]
 fn rooms_import_only_what_the_table_allows() {
-    let wrong = [breaches("src", &CORE), breaches("actors", &ACTORS)].concat();
+    let wrong = [
+        breaches("src", "crate::", &CORE),
+        breaches("actors", "crate::", &ACTORS),
+        breaches("actors/listeners/http", "crate::listeners::http::", &HTTP),
+    ]
+    .concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn no_room_reaches_itself_through_others() {
-    let wrong = [upside_down(&CORE), upside_down(&ACTORS)].concat();
+    let wrong = [upside_down(&CORE), upside_down(&ACTORS), upside_down(&HTTP)].concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -239,7 +263,7 @@ fn a_circle_in_a_table_is_found() {
 #[test]
 fn imports_are_read_also_within_braces() {
     let code = "use crate::{id::{A, B}, label, record::Record};\nlet x = crate::limits::Y; use crate::class::Class;";
-    assert_eq!(imports(code), ["id", "label", "record", "limits", "class"]);
+    assert_eq!(imports(code, "crate::"), ["id", "label", "record", "limits", "class"]);
 }
 
 /// Whether a word, or the beginning of a path, stands in the code by itself.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use harness::{Load, Producers, SOON, World, now, wait_until};
 use hyper::StatusCode;
-use millpond_actors::client::http::{StreamBody, encode};
+use millpond_client::http::{StreamBody, encode};
 use tokio::time::{Instant, sleep};
 
 /// A minority answers within it.

@@ -11,6 +11,10 @@ use std::collections::BTreeSet;
 
 use harness::{MILLPOND, World};
 use hyper::Method;
+use millpond::cluster::Build;
+use millpond::config::Config;
+use millpond_actors::boot::boot;
+use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
 
 const PROMISED: &str = include_str!("promises.txt");
 const SETTINGS: &str = include_str!("../docs/CONFIG.md");
@@ -124,4 +128,33 @@ async fn every_route_and_metric_is_there() {
         let known = answer.status != 405 && (answer.status, &answer.body) != (unknown.status, &unknown.body);
         assert!(known, "{route}: {} {}", answer.status, answer.text());
     }
+}
+
+/// Boots a single node in this process and returns its route table.
+async fn route_table() -> Routes {
+    let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
+    config.node.data = dir.path().to_str().unwrap().to_owned();
+    (config.node.http, config.node.peer) = ("127.0.0.1:0".parse().unwrap(), None);
+    let node = boot(config, Build::default()).await.unwrap();
+    let routes = node.http().routes().clone();
+    node.stop("the test has the route table").await;
+    routes
+}
+
+#[tokio::test]
+async fn only_health_checks_sign_in_and_the_web_page_are_public() {
+    let routes = route_table().await;
+    let public = routes.entries().filter(|(_, _, access)| *access == RequiredAccess::Public);
+    let expected = [
+        "/",
+        "/api/v1/login",
+        "/livez",
+        "/ready",
+        "/services/collector/health",
+        "/services/collector/health/1.0",
+        "/web/page.css",
+        "/web/page.js",
+        "/web/page.svg",
+    ];
+    assert_eq!(public.map(|(_, path, _)| path).collect::<BTreeSet<_>>(), expected.into());
 }

@@ -30,9 +30,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use harness::{SOON, World, wait_until};
 use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
-use millpond_actors::client::dialect::{Dialect, Sample};
-use millpond_actors::client::observe::Source;
-use millpond_actors::client::ports::{Ports, exchange};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::observe::Source;
+use millpond_actors::testbed::ports::{Ports, exchange};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
@@ -194,7 +194,7 @@ fn body(dialect: Dialect, texts: &[String]) -> bytes::Bytes {
 
 /// Sends requests until `ends`, each until it is answered, to one of these nodes after the other. Gives all texts.
 async fn sender(
-    world: &(Ports, millpond_actors::client::http::Client),
+    world: &(Ports, millpond_client::http::Client),
     dialect: Dialect,
     nodes: &[usize],
     (answered, ends): (&Cell<u64>, &Cell<bool>),

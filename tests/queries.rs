@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use millpond::limits;
-use millpond_actors::client::http::{Answer, Client, Pusher, StreamBody, encode};
+use millpond_client::http::{Answer, Client, Pusher, StreamBody, encode};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use harness::{Load, Producers, REHOMED_WITHIN, SOON, Watch, World, wait_until};
-use millpond_actors::client::observe;
+use millpond_actors::testbed::observe;
 use tokio::time::Instant;
 
 /// After how long what a node held is moved.

@@ -22,10 +22,10 @@ use hyper::Method;
 use millpond::cluster::Build;
 use millpond::id::Level;
 use millpond_actors::boot::boot_at;
-use millpond_actors::client::http::{Answer, Client};
-use millpond_actors::client::observe::is_ready;
 use millpond_actors::clock::Clock;
 use millpond_actors::host::settings;
+use millpond_actors::testbed::observe::is_ready;
+use millpond_client::http::{Answer, Client};
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use harness::{Load, Producers, SOON, Watch, World, metric, wait_until};
 use millpond::id::ShardId;
-use millpond_actors::tree::ActorState;
+use millpond_api::tree::ActorState;
 use tokio::time::{Instant, sleep};
 
 /// Heads are sealed while the test runs, so that what comes must copy segments.
@@ -29,7 +29,7 @@ async fn a_given_up_replica_is_made_elsewhere_and_copies_come_and_go_as_asked() 
     // A node gives up on one replica.
     let shards = world.led_shards().await;
     let held =
-        |view: &&millpond_actors::client::observe::ShardView| view.replicas.iter().any(|replica| replica.node == 2);
+        |view: &&millpond_actors::testbed::observe::ShardView| view.replicas.iter().any(|replica| replica.node == 2);
     let shard = shards.iter().find(held).unwrap().shard;
     let (replica, owner) = (format!("{}/replica", ShardId(shard)), ShardId(shard).to_string());
     let watch = Watch::start(vec![node.clone()]);

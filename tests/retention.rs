@@ -10,8 +10,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use harness::{MILLPOND, SOON, World, files, now, wait_until};
-use millpond_actors::client::http::{Outcome, StreamBody, encode};
-use millpond_actors::client::observe::{self, Source};
+use millpond_actors::testbed::observe::{self, Source};
+use millpond_client::http::{Outcome, StreamBody, encode};
 
 const SEAL_SOON: &str = "\n[limits]\nhead_age_max = \"1s\"\n";
 const OLD: &str = r#"{service_name="old"}"#;

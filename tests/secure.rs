@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use harness::{Load, Producers, SOON, World, wait_until};
 use hyper::Method;
-use millpond_actors::client::credentials::Credentials;
-use millpond_actors::client::http::Client;
+use millpond_client::credentials::Credentials;
+use millpond_client::http::Client;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 

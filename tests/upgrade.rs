@@ -14,7 +14,7 @@ use std::time::Duration;
 use harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
 use millpond::cluster::Build;
 use millpond::id::Level;
-use millpond_actors::listeners::http::admin::ops::StatusReport;
+use millpond_api::status::StatusReport;
 
 /// How long a request may take while nodes are stopped in an orderly way, one after the other.
 const UNNOTICED: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_a_build_with_nothing_in_common_i
     .await;
     println!("{said}");
     assert!(said.contains(&format!("this node runs millpond {now} with protocol {}:", Level::NEWEST)), "{said}");
-    assert!(!millpond_actors::client::observe::is_ready(&world.client, &world.url(3)).await);
+    assert!(!millpond_actors::testbed::observe::is_ready(&world.client, &world.url(3)).await);
     world.cluster.node(3).kill().unwrap();
     world.cluster.node(3).executable = MILLPOND.into();
     world.start_node(3).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use harness::{Load, Producers, SOON, World, wait_until};
 use hyper::StatusCode;
 use millpond::id::ReplicaId;
-use millpond_actors::board::Standing;
+use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};
 
 /// The exit code of a node whose data folder is not the one that the cluster knows.
@@ -35,7 +35,8 @@ impl World {
 
     /// The replicas that a node runs.
     async fn replica_ids(&self, id: u64) -> BTreeSet<ReplicaId> {
-        let standings: Vec<Standing> = serde_json::from_slice(&self.get(id, "/api/v1/replicas").await.body).unwrap();
+        let standings: Vec<ReplicaStatus> =
+            serde_json::from_slice(&self.get(id, "/api/v1/replicas").await.body).unwrap();
         standings.into_iter().filter_map(|standing| standing.replica).collect()
     }
 

@@ -5,10 +5,8 @@
 //! object store. It runs one backup at a time. A restart loses the running backup, which never becomes visible: a backup exists only once
 //! its manifest is written, and that is the last step.
 //!
-//! `run` performs one backup, `seal` serves the requests of other nodes' backups, `store` wraps the object store, and `report` defines the
-//! API types.
+//! `run` performs one backup, `seal` serves the requests of other nodes' backups, and `store` wraps the object store.
 
-pub mod report;
 mod run;
 pub mod seal;
 pub mod store;
@@ -21,6 +19,7 @@ use millpond::config::{RetentionRule, RetentionSettings, StoreUrl};
 use millpond::consensus::Role;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
+use millpond_api::backup::{BackupReport, EndReport, RetentionReport, RetentionRuleReport, RunReport};
 use ractor::RpcReplyPort;
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
@@ -30,7 +29,6 @@ use tokio::time::Instant;
 use crate::moment;
 use crate::site::Site;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own, ROOT};
-use report::{BackupReport, EndReport, RunReport};
 use run::{Order, RunError, Tally};
 use store::{Store, StoreError};
 
@@ -75,7 +73,7 @@ impl Backups {
     pub fn new(site: &Site) -> Self {
         let address = site.tree.seat("backup", Some(ROOT));
         let schedule = site.config.cluster.backup.as_ref().map(|schedule| schedule.url.to_string());
-        let retention = Some(kept(&site.config.cluster.retention));
+        let retention = Some(retention_report(kept(&site.config.cluster.retention)));
         let report = watch::Sender::new(BackupReport { schedule, retention, ..BackupReport::default() });
         Self { address, report: Arc::new(report), site: site.clone() }
     }
@@ -319,6 +317,11 @@ fn kept(settings: &RetentionSettings) -> RetentionEntry {
         bytes: bytes.map(|bytes| bytes.to_string()),
         rules: rules.iter().map(rule).collect(),
     }
+}
+
+fn retention_report(RetentionEntry { age, bytes, rules }: RetentionEntry) -> RetentionReport {
+    let rule = |RuleEntry { selector, age, tenant }| RetentionRuleReport { selector, age, tenant };
+    RetentionReport { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 
 /// Aborts a task when the task that waits for it is dropped.

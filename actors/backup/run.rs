@@ -21,11 +21,11 @@ use millpond::limits;
 use millpond::transfer::Purpose;
 use millpond::transfer::repair::{Offer, Wanted, find};
 use millpond::transfer::wire::{ChunkRequest, Manifest as SnapshotManifest, ManifestRequest, Refusal};
+use millpond_api::backup::{BackupReport, Counts};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::report::{BackupReport, Counts};
 use super::store::{Store, StoreError};
 use super::{kept, seal};
 use crate::env::Lane;
@@ -45,7 +45,9 @@ pub enum RunError {
         why: String,
     },
     /// This node may not have the latest tokens and limits.
-    #[error("this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node")]
+    #[error(
+        "this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node"
+    )]
     Behind,
     #[error("the backup timed out after {:?}", limits::BACKUP_RUN_MAX)]
     TooLong,

@@ -22,12 +22,13 @@ use millpond::cluster::Cluster;
 use millpond::consensus::Role;
 use millpond::id::{Level, NodeId, ShardId, StoreId};
 use millpond::limits;
+use millpond_api::status::{Fill, Mark};
 use tokio::sync::watch;
 
 pub use self::announcement::Announcement;
 use self::clocks::Reading;
 pub use self::clocks::SharedTime;
-pub use self::fill::{Fill, Mark, Room};
+pub use self::fill::Room;
 pub use self::freshness::Confirmation;
 use self::freshness::Freshness;
 pub use self::standing::{Follower, Phase, Standing};

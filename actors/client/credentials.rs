@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, InvalidHeaderValue};
-use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, handshake::client::Response};
 use tokio_tungstenite::{Connector, MaybeTlsStream, WebSocketStream, connect_async_tls_with_config};
-
-use crate::tls;
 
 /// Says whose records are meant.
 const TENANT_HEADER: HeaderName = HeaderName::from_static("x-scope-orgid");
@@ -23,7 +22,10 @@ pub struct Credentials {
 
 impl Default for Credentials {
     fn default() -> Self {
-        Self::new(tls::client_config_of_nobody())
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+        let builder =
+            builder.with_safe_default_protocol_versions().expect("the provider supports the default TLS versions");
+        Self::new(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
     }
 }
 

@@ -27,7 +27,7 @@ use serde_json::Value;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::credentials::Credentials;
+use crate::credentials::Credentials;
 
 /// The request header that names what is sent, however often it is.
 const KEY_HEADER: &str = "idempotency-key";

@@ -10,13 +10,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use millpond::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use millpond::normalize::{Normalizer, RawRecord, Repair, Source, fit};
 use millpond::reader::{Entry, FileOptions, Manner, Reader, sniff};
 use millpond::record::Text;
-use millpond::time::Moment;
-
-use crate::clock::local_zone;
+use millpond::time::{Moment, Zone};
 
 /// Bytes that are read at once.
 pub const PIECE_BYTES: usize = 1 << 16;
@@ -61,7 +60,7 @@ impl Format {
 
 /// This time, in nanoseconds since the Unix epoch, in the zone of this machine.
 pub fn local_moment(now: i64) -> Moment {
-    Moment { now, zone: local_zone() }
+    Moment { now, zone: TimeZone::try_system().map_or(Zone::UTC, Zone::from) }
 }
 
 /// A reader with the defaults of `millpond send`.

@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport, MoveReport};
+use millpond_api::moves::MoveReport;
+use millpond_api::nodes::{ClusterReport, MemberReport};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -152,7 +153,7 @@ pub(crate) fn told(json: bool, value: &Value, words: &str) -> Result<()> {
 #[cfg(test)]
 pub(crate) mod tests {
     use millpond::id::NodeId;
-    use millpond_actors::listeners::http::admin::nodes::UpgradeReport;
+    use millpond_api::nodes::UpgradeReport;
 
     use super::*;
 

@@ -15,10 +15,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use millpond::backup::{Manifest, SegmentEntry, SegmentImage};
 use millpond::config::StoreUrl;
 use millpond::id::ShardId;
-use millpond_actors::backup::report::{BackupBegun, BackupReport, BackupRequest, Counts};
 use millpond_actors::backup::store::Store;
-use millpond_actors::client::http::Client;
 use millpond_actors::moment;
+use millpond_api::backup::{BackupBegun, BackupReport, BackupRequest, Counts};
+use millpond_client::http::Client;
 
 use super::admin::{fitting, table};
 use super::screen::Screen;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use millpond_actors::client::credentials::Credentials;
 use millpond_actors::tls;
+use millpond_client::credentials::Credentials;
 
 use super::NodesArgs;
 

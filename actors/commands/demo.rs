@@ -20,10 +20,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args as ClapArgs;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::client::http::Client;
-use millpond_actors::client::input::{self, Generator, Line};
-use millpond_actors::client::local::{LocalCluster, Plan, wait_ready};
-use millpond_actors::client::observe::{self, ObserveError, RecordView, ShardView, Source};
+use millpond_actors::testbed::local::{LocalCluster, Plan, wait_ready};
+use millpond_actors::testbed::observe::{self, ObserveError, RecordView, ShardView, Source};
+use millpond_client::http::Client;
+use millpond_client::input::{self, Generator, Line};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

@@ -59,8 +59,8 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use hyper::{StatusCode, Uri};
-use millpond_actors::client::credentials::Credentials;
-use millpond_actors::client::http::{Client, LoadError};
+use millpond_client::credentials::Credentials;
+use millpond_client::http::{Client, LoadError};
 use serde::de::DeserializeOwned;
 
 /// How long an operator's question may take; a tree of all nodes waits for a dead one.

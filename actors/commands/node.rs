@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_actors::listeners::http::admin::nodes::{Applicant, ClusterReport, MemberReport, Membership, NodeReport};
+use millpond_api::nodes::{Applicant, ClusterReport, MemberReport, Membership, NodeReport};
 use serde_json::json;
 
 use super::admin::{Look, cluster, fitting, member, move_words, post, table, told, wait};
@@ -397,7 +397,7 @@ fn in_the_way(cluster: &ClusterReport, id: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use millpond::id::{Boot, NodeId};
-    use millpond_actors::listeners::http::admin::nodes::MoveReport;
+    use millpond_api::moves::MoveReport;
 
     use super::*;
     use crate::commands::admin::tests::{a_cluster, a_member};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args as ClapArgs;
 use millpond::id::NodeId;
-use millpond_actors::listeners::http::admin::nodes::WishReport;
+use millpond_api::moves::WishReport;
 use serde_json::json;
 
 use super::admin::{Look, cluster, post, table, told, wait};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::id::{NodeId, ShardId};
-use millpond_actors::board::Standing;
-use millpond_actors::client::observe::ShardView;
-use millpond_actors::listeners::http::admin::nodes::ClusterReport;
+use millpond_actors::testbed::observe::ShardView;
+use millpond_api::nodes::ClusterReport;
+use millpond_api::replicas::ReplicaStatus;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -218,7 +218,7 @@ async fn transfer_leader(args: &TransferLeader) -> Result<ExitCode> {
     let &TransferLeader { shard, to, .. } = args;
     post(&args.nodes, &format!("/api/v1/shards/{}/transfer-leader", path(shard)), &json!({ "to": to })).await?;
     let look = async || {
-        let standings: Vec<Standing> = ask(&args.nodes, "/api/v1/replicas").await?;
+        let standings: Vec<ReplicaStatus> = ask(&args.nodes, "/api/v1/replicas").await?;
         let leader = standings.iter().find(|standing| standing.shard == shard).and_then(|standing| standing.leader);
         Ok(match leader {
             Some(leader) if leader.0 == to => Look::Done(format!("node {to} leads {shard}")),
@@ -233,8 +233,8 @@ async fn transfer_leader(args: &TransferLeader) -> Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_actors::client::observe::ReplicaView;
-    use millpond_actors::listeners::http::admin::nodes::MoveReport;
+    use millpond_actors::testbed::observe::ReplicaView;
+    use millpond_api::moves::MoveReport;
 
     use super::*;
     use crate::commands::admin::tests::{a_cluster, a_member};

@@ -8,9 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use millpond::consensus::Role;
 use millpond::id::{NodeId, ShardId, Term};
-use millpond_actors::board::{Phase, Standing};
+use millpond_api::replicas::{ReplicaPhase, ReplicaRole, ReplicaStatus};
 use serde::Serialize;
 use serde_json::json;
 
@@ -76,19 +75,19 @@ async fn look(nodes: &NodesArgs) -> Result<(Vec<Finding>, usize)> {
 }
 
 /// What does not fit in the replicas that nodes show.
-fn compare(views: &BTreeMap<NodeId, Vec<Standing>>) -> Vec<Finding> {
-    let mut groups: BTreeMap<ShardId, Vec<(NodeId, &Standing)>> = BTreeMap::new();
+fn compare(views: &BTreeMap<NodeId, Vec<ReplicaStatus>>) -> Vec<Finding> {
+    let mut groups: BTreeMap<ShardId, Vec<(NodeId, &ReplicaStatus)>> = BTreeMap::new();
     for (node, standings) in views {
-        for standing in standings.iter().filter(|standing| standing.phase == Phase::Serving) {
+        for standing in standings.iter().filter(|standing| standing.phase == ReplicaPhase::Serving) {
             groups.entry(standing.shard).or_default().push((*node, standing));
         }
     }
     groups.into_iter().filter_map(|(shard, replicas)| compare_group(shard, &replicas)).collect()
 }
 
-fn compare_group(shard: ShardId, replicas: &[(NodeId, &Standing)]) -> Option<Finding> {
+fn compare_group(shard: ShardId, replicas: &[(NodeId, &ReplicaStatus)]) -> Option<Finding> {
     let mut leaders: BTreeMap<Term, Vec<String>> = BTreeMap::new();
-    for (node, standing) in replicas.iter().filter(|(_, standing)| standing.role == Role::Leader) {
+    for (node, standing) in replicas.iter().filter(|(_, standing)| standing.role == ReplicaRole::Leader) {
         let committed = format!("node {node} (committed {}, last {})", standing.committed, standing.appended);
         leaders.entry(standing.term).or_default().push(committed);
     }
@@ -115,39 +114,39 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    fn standing(role: Role, term: u64, leader: Option<u64>) -> Standing {
+    fn standing(role: ReplicaRole, term: u64, leader: Option<u64>) -> ReplicaStatus {
         let (term, leader) = (Term(term), leader.map(NodeId));
-        Standing { phase: Phase::Serving, role, term, leader, ..Standing::unknown(SHARD) }
+        ReplicaStatus { phase: ReplicaPhase::Serving, role, term, leader, ..ReplicaStatus::absent(SHARD) }
     }
 
-    fn findings<const N: usize>(standings: [Standing; N]) -> Vec<Finding> {
+    fn findings<const N: usize>(standings: [ReplicaStatus; N]) -> Vec<Finding> {
         compare(&(1..).map(NodeId).zip(standings.map(|standing| vec![standing])).collect())
     }
 
     #[test]
     fn one_leader_that_all_follow_is_nothing_to_tell() {
-        let follower = standing(Role::Follower, 4, Some(1));
-        assert_eq!(findings([standing(Role::Leader, 4, Some(1)), follower.clone(), follower]), []);
+        let follower = standing(ReplicaRole::Follower, 4, Some(1));
+        assert_eq!(findings([standing(ReplicaRole::Leader, 4, Some(1)), follower.clone(), follower]), []);
     }
 
     #[test]
     fn two_leaders_in_one_term_are_a_split() {
-        let found = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Leader, 4, Some(2))]);
+        let found = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Leader, 4, Some(2))]);
         assert!(found.len() == 1 && found[0].split, "{found:?}");
         assert!(found[0].what.contains("2 leaders in term 4: node 1 (committed 0, last 0), node 2"), "{found:?}");
     }
 
     #[test]
     fn a_leader_that_was_deposed_and_one_that_nobody_follows_are_told_and_are_no_split() {
-        let deposed = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Leader, 5, Some(2))]);
+        let deposed = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Leader, 5, Some(2))]);
         assert!(deposed.len() == 1 && !deposed[0].split);
-        let alone = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Candidate, 4, None)]);
+        let alone = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Candidate, 4, None)]);
         assert!(alone[0].what.ends_with("node 2 follows nobody in term 4 (committed 0)"), "{alone:?}");
     }
 
     #[test]
     fn what_a_node_without_a_replica_was_told_does_not_count() {
-        let absent = Standing { phase: Phase::Absent, ..standing(Role::Follower, 0, Some(7)) };
-        assert_eq!(findings([standing(Role::Leader, 4, Some(1)), absent]), []);
+        let absent = ReplicaStatus { phase: ReplicaPhase::Absent, ..standing(ReplicaRole::Follower, 0, Some(7)) };
+        assert_eq!(findings([standing(ReplicaRole::Leader, 4, Some(1)), absent]), []);
     }
 }

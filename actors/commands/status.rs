@@ -6,11 +6,10 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::backup::report::BackupReport;
-use millpond_actors::board::{Fill, Mark};
-use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport};
-use millpond_actors::listeners::http::admin::ops::{SpaceReport, StatusReport};
 use millpond_actors::moment;
+use millpond_api::backup::BackupReport;
+use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_api::status::{Fill, Mark, SpaceReport, StatusReport};
 
 use super::admin::{cluster, move_words};
 use super::{NodesArgs, Paint, ask};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::TenantLimits;
-use millpond_actors::listeners::http::admin::access::TenantRequest;
 use millpond_actors::moment;
+use millpond_api::access::TenantRequest;
 use serde_json::json;
 
 use super::admin::{post, table, told};

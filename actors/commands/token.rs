@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
 use millpond::access::Role;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::LocalCluster;
-use millpond_actors::listeners::http::admin::access::{TokenReport, TokenRequest};
 use millpond_actors::moment;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_api::access::{TokenReport, TokenRequest};
+use millpond_client::http::Client;
 use serde_json::json;
 
 use super::admin::{post, table, told};

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use millpond_actors::client::http::{self, Acknowledged, Client, Pusher, StreamBody};
-use millpond_actors::client::input::Line;
-use millpond_actors::client::observe::RecordView;
+use millpond_actors::testbed::observe::RecordView;
+use millpond_client::http::{self, Acknowledged, Client, Pusher, StreamBody};
+use millpond_client::input::Line;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -467,7 +467,7 @@ impl Counting {
 mod tests {
     use std::borrow::Cow;
 
-    use millpond_actors::client::input::Generator;
+    use millpond_client::input::Generator;
 
     use super::*;
 

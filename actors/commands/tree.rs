@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::listeners::http::admin::ops::NodeTree;
-use millpond_actors::tree::{Detail, TreeReport, draw};
+use millpond_actors::tree::{Detail, draw};
+use millpond_api::tree::{NodeTree, TreeReport};
 
 use super::screen::Screen;
 use super::{NodesArgs, ask, in_words};

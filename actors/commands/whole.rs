@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use millpond::consensus::Role;
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use millpond_actors::board::{Follower, Standing};
-use millpond_actors::client::http::Client;
-use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MoveReport};
+use millpond_api::moves::MoveReport;
+use millpond_api::nodes::ClusterReport;
+use millpond_api::replicas::{FollowerStatus, ReplicaRole, ReplicaStatus};
+use millpond_client::http::Client;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -42,11 +42,12 @@ impl Glance {
     /// # Errors
     /// Where one of them does not answer as it should.
     pub(crate) async fn take(client: &Client, urls: &[String], shards: u32, copies: usize) -> Result<Self> {
-        let (mut standings, mut leads, mut moves) = (Vec::<Standing>::new(), BTreeMap::new(), None);
+        let (mut standings, mut leads, mut moves) = (Vec::<ReplicaStatus>::new(), BTreeMap::new(), None);
         for url in urls {
-            let of_node: Vec<Standing> = get(client, &format!("{url}/api/v1/replicas")).await?;
+            let of_node: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
             let seen: ClusterReport = get(client, &format!("{url}/api/v1/nodes")).await?;
-            let led = |standing: &&Standing| standing.role == Role::Leader && standing.shard != ShardId::METADATA;
+            let led =
+                |standing: &&ReplicaStatus| standing.role == ReplicaRole::Leader && standing.shard != ShardId::METADATA;
             leads.insert(seen.seen_from, of_node.iter().filter(led).count());
             standings.extend(of_node);
             moves.get_or_insert(seen.moves);
@@ -75,11 +76,11 @@ impl Glance {
 
 /// Replicas of a shard on nodes that live, voting and as far as their leader but for what is on its way; of two that say
 /// they lead it, the one with the later term.
-fn copies_of(shard: ShardId, standings: &[Standing], living: &BTreeSet<NodeId>) -> usize {
-    let led = standings.iter().filter(|standing| standing.shard == shard && standing.role == Role::Leader);
+fn copies_of(shard: ShardId, standings: &[ReplicaStatus], living: &BTreeSet<NodeId>) -> usize {
+    let led = standings.iter().filter(|standing| standing.shard == shard && standing.role == ReplicaRole::Leader);
     let Some(led) = led.max_by_key(|standing| standing.term) else { return 0 };
     let close = led.committed.0.saturating_sub(limits::CAUGHT_UP_ENTRIES);
-    let follows = |follower: &&Follower| {
+    let follows = |follower: &&FollowerStatus| {
         !follower.learner && !follower.needs_snapshot && follower.matched.0 >= close && living.contains(&follower.node)
     };
     1 + led.followers.iter().filter(follows).count()
@@ -142,8 +143,8 @@ mod tests {
     use super::*;
 
     /// Led by a node, with followers on nodes from 2 on that vote or learn and have so much of 1,000 entries.
-    fn led(term: u64, followers: &[(bool, u64)]) -> Standing {
-        let follower = |(node, &(learner, matched)): (u64, &(bool, u64))| Follower {
+    fn led(term: u64, followers: &[(bool, u64)]) -> ReplicaStatus {
+        let follower = |(node, &(learner, matched)): (u64, &(bool, u64))| FollowerStatus {
             replica: ReplicaId(node),
             learner,
             caught_up: false,
@@ -154,7 +155,7 @@ mod tests {
         };
         let followers = (2..).zip(followers).map(follower).collect();
         let (term, committed) = (Term(term), Index(1_000));
-        Standing { role: Role::Leader, term, committed, followers, ..Standing::unknown(SHARD) }
+        ReplicaStatus { role: ReplicaRole::Leader, term, committed, followers, ..ReplicaStatus::absent(SHARD) }
     }
 
     const SHARD: ShardId = ShardId(3);
@@ -166,7 +167,7 @@ mod tests {
     #[test]
     fn only_living_voters_that_follow_closely_count_as_copies() {
         assert_eq!(copies_of(SHARD, &[], &living(&[1, 2, 3])), 0);
-        assert_eq!(copies_of(SHARD, &[Standing::unknown(SHARD)], &living(&[1, 2, 3])), 0);
+        assert_eq!(copies_of(SHARD, &[ReplicaStatus::absent(SHARD)], &living(&[1, 2, 3])), 0);
         let both = [led(1, &[(false, 1_000), (false, 900)])];
         assert_eq!([copies_of(SHARD, &both, &living(&[1, 2, 3])), copies_of(SHARD, &both, &living(&[1, 2]))], [3, 2]);
         let lame = [led(1, &[(true, 1_000), (false, 700)])];

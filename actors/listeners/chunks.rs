@@ -17,8 +17,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 use super::error::RequestError;
 use super::inbox::Inbox;
 use super::relay::{Relay, Resent};
-use super::spool::Spool;
-use super::spool::unavailable;
+use super::spool::{Spool, unavailable};
 use crate::site::memory::Charge;
 
 const DIRECTORY: &str = "spool";

@@ -10,15 +10,15 @@ use millpond::class::Class;
 use millpond::id::NodeId;
 use millpond::limits;
 use millpond::link::{Fault, FaultCode, Method};
+use millpond_api::moves::CopyReport;
+use millpond_api::tree::TreeReport;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Ask, Cursor, Live, Update};
 use crate::links::{Answer, CallError};
 use crate::site::Site;
-use crate::site::copies::CopyReport;
 use crate::supervision::CrashRefused;
-use crate::tree::TreeReport;
 
 /// The error of a request to another node.
 #[derive(Debug, thiserror::Error)]

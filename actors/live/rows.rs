@@ -2,11 +2,12 @@
 
 use millpond::consensus::Role;
 use millpond::id::NodeId;
+use millpond_api::moves::CopyReport;
+use millpond_api::status::Fill;
 use serde::Serialize;
 
-use crate::board::{Fill, Follower, Phase, Standing};
+use crate::board::{Follower, Phase, Standing};
 use crate::site::Site;
-use crate::site::copies::CopyReport;
 
 /// Node-wide status, sent in full with every update.
 #[derive(Debug, Serialize)]

@@ -4,28 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use millpond_api::status::RefusedReport;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 type Counters<const N: usize> = Family<[(&'static str, &'static str); N], Counter>;
 /// A protocol and a reason.
 type Cause = (&'static str, &'static str);
-
-/// The records that a node has refused for one reason since it started.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedReport {
-    /// The protocol that brought them.
-    pub protocol: String,
-    /// Why they were refused, as the metrics name it.
-    pub reason: String,
-    /// How many. A record that is sent again counts again.
-    pub records: u64,
-    /// Seconds since the last one.
-    pub seconds_ago: u64,
-}
 
 /// The counters.
 #[derive(Debug, Default)]

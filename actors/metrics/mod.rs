@@ -22,7 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-pub use self::ingest::{IngestMetrics, RefusedReport};
+pub use self::ingest::IngestMetrics;
 use self::process::Process;
 use self::standing::{Actors, Standings};
 pub use self::standing::{MemoryGauges, PeerGauges, ShardGauges, Standing, Survey};

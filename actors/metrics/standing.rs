@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use millpond_api::tree::ActorState;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -10,7 +11,6 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::Labels;
 use crate::supervision::{ActorRecord, TreeHandle};
-use crate::tree::ActorState;
 
 /// A shard as this node sees it, read at a scrape.
 #[derive(Clone, Debug, PartialEq, Eq)]

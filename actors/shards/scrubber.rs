@@ -22,6 +22,7 @@ use millpond::storage::repair::{self, Assessment, Damage, Files, Mended, Read, R
 use millpond::storage::segment::Segment;
 use millpond::transfer::repair::{Offer, Wanted, diverging, replacements};
 use millpond::transfer::wire::{Manifest, ManifestRequest};
+use millpond_api::moves::CopyKind;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -31,7 +32,6 @@ use crate::links::Method;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_seat};
 use crate::site::Site;
-use crate::site::copies::CopyKind;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 

@@ -5,40 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use serde::{Deserialize, Serialize};
+use millpond_api::moves::{CopyKind, CopyReport};
 use tokio::time::Instant;
 
 /// Samples that are kept of the time over which a rate is taken.
 const SAMPLES: u32 = 8;
-
-/// What is copied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum CopyKind {
-    /// A snapshot with its segments.
-    Snapshot,
-    /// A file in the place of a damaged one.
-    Repair,
-}
-
-/// One copy under way.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
-    /// The group, such as `shard-3` or `metadata`.
-    pub shard: String,
-    /// What is copied.
-    pub kind: CopyKind,
-    /// The node that is read; none while the copy waits for room or for an answer.
-    pub source: Option<NodeId>,
-    /// Bytes that are here.
-    pub bytes: u64,
-    /// Bytes in all; 0 until the source has said it.
-    pub total_bytes: u64,
-    /// The rate of the last seconds.
-    pub bytes_per_second: u64,
-    /// Seconds since the last byte came.
-    pub idle_seconds: u64,
-}
 
 #[derive(Debug)]
 struct Tracked {

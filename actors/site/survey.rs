@@ -5,8 +5,9 @@ use std::sync::Arc;
 use millpond::consensus::Role;
 use millpond::limits;
 use millpond::storage::disk::Disk;
+use millpond_api::status::Mark;
 
-use crate::board::{Board, Follower, Mark, Standing as ShardStanding};
+use crate::board::{Board, Follower, Standing as ShardStanding};
 use crate::clock::Clock;
 use crate::links::{Links, PeerReport, PeerState};
 use crate::metrics::{MemoryGauges, PeerGauges, ShardGauges, Standing};

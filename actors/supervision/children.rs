@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::id::Incarnation;
+use millpond_api::tree::ActorState;
 use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ use super::actor::{Actor, ActorError, Shell};
 use super::budget::{Budget, Decision, GiveUp, Restart};
 use super::record::ActorRecord;
 use super::seat::{Address, Own};
-use crate::tree::ActorState;
 
 /// How long a stopping supervisor waits for each child.
 const STOP_WAIT: Duration = Duration::from_secs(5);
@@ -209,7 +209,8 @@ impl Children {
             match child.phase {
                 Phase::Starting(start) => start.abort(),
                 Phase::Running(cell) | Phase::Leaving(cell, _) => {
-                    let stopped = cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
+                    let stopped =
+                        cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
                     if let Err(error) = stopped {
                         tracing::warn!(actor = %child.spec.record.name(), %error, "actor did not stop in time");
                     }

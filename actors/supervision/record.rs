@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millpond::id::Incarnation;
+use millpond_api::tree::{ActorReport, ActorState};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -13,7 +14,6 @@ use super::budget::{Budget, BudgetRow, Restart};
 use super::history::{EventKind, History};
 use crate::clock::Clock;
 use crate::moment;
-use crate::tree::{ActorReport, ActorState};
 
 pub(super) fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Critical sections never leave partial updates, so a poisoned lock is safe to use.

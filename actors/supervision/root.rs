@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use millpond_api::tree::ActorState;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
 use super::actor::{Actor, ActorError, Shell};
 use super::record::ActorRecord;
 use super::seat::Address;
-use crate::tree::ActorState;
 
 /// The way that a root actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,9 @@ impl Root {
 
     /// Waits for the root to exit.
     pub async fn outcome(&mut self) -> Outcome {
-        (&mut self.outcome).await.unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
+        (&mut self.outcome)
+            .await
+            .unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use millpond::id::{Boot, NodeId};
+use millpond_api::tree::ActorState;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::*;
 use crate::clock::Clock;
-use crate::tree::ActorState;
 
 #[derive(Debug)]
 struct Still;

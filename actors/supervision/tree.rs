@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use millpond::id::{Boot, NodeId};
+use millpond_api::tree::{ActorReport, ActorState, TreeReport};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use super::record::{ActorRecord, ActorRow, held, seconds_between};
 use super::seat::{Address, Seat};
 use crate::clock::Clock;
 use crate::moment;
-use crate::tree::{ActorReport, ActorState, TreeReport};
 
 /// The name of the root actor.
 pub const ROOT: &str = "node";
@@ -84,10 +84,7 @@ pub enum CrashRefused {
         near: Vec<String>,
     },
     #[error("{name} is {state}; only a running actor can be crashed")]
-    NotRunning {
-        name: String,
-        state: ActorState,
-    },
+    NotRunning { name: String, state: ActorState },
 }
 
 fn near_names(near: &[String]) -> String {

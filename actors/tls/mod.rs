@@ -25,7 +25,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
-use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier};
 use rustls_platform_verifier::BuilderVerifierExt as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -271,12 +271,6 @@ pub fn client_config(authority: Option<&Path>, shows: Option<(&Path, &Path)>) ->
     let shown = Shown::read(&certificate.display().to_string(), &key.display().to_string())?;
     let (chain, key) = shown.parts();
     builder.with_client_auth_cert(chain, key).map_err(|source| shown.unfit(source))
-}
-
-/// Returns a configuration that trusts no CA, for clients that do not use TLS.
-pub fn client_config_of_nobody() -> ClientConfig {
-    let builder = to_others().expect("rustls supports its default TLS versions");
-    builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth()
 }
 
 #[cfg(test)]

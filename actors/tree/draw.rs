@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use super::{ActorReport, ActorState, TreeReport};
+use millpond_api::tree::{ActorReport, ActorState, TreeReport};
 
 const HEADS: [&str; 6] = ["ACTOR", "STATE", "FOR", "RESTARTS", "MAILBOX", "HANDLED"];
 const DIM: &str = "\x1b[2m";

@@ -3,7 +3,7 @@
 //!
 //! Times are virtual milliseconds since the start of the run.
 
-use millpond_actors::client::dialect::Dialect;
+use millpond_actors::testbed::dialect::Dialect;
 use serde::{Deserialize, Serialize};
 
 /// One run of the world. The same case gives the same trace, byte for byte.

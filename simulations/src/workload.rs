@@ -21,7 +21,7 @@ use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
 use millpond::id::{Offset, ShardId};
 use millpond::storage::lossy::Draws;
-use millpond_actors::client::dialect::Dialect;
+use millpond_actors::testbed::dialect::Dialect;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -16,12 +16,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::client::http::{Answer, Client, Pusher, StreamBody, encode};
-use millpond_actors::client::input::Generator;
-use millpond_actors::client::local::{LocalCluster, LocalNode, Plan, wait_ready};
-use millpond_actors::client::observe::{self, ObserveError, ShardView, Source};
-use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport, NodeReport};
-use millpond_actors::tree::{ActorReport, TreeReport};
+use millpond_actors::testbed::local::{LocalCluster, LocalNode, Plan, wait_ready};
+use millpond_actors::testbed::observe::{self, ObserveError, ShardView, Source};
+use millpond_api::nodes::{ClusterReport, MemberReport, NodeReport};
+use millpond_api::tree::{ActorReport, TreeReport};
+use millpond_client::http::{Answer, Client, Pusher, StreamBody, encode};
+use millpond_client::input::Generator;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

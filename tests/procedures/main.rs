@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use harness::{Load, Producers, SOON, World, wait_until};
-use millpond_actors::client::credentials::Credentials;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::reserve_ports;
-use millpond_actors::client::observe::is_ready;
+use millpond_actors::testbed::local::reserve_ports;
+use millpond_actors::testbed::observe::is_ready;
 use millpond_actors::tls::client_config;
+use millpond_client::credentials::Credentials;
+use millpond_client::http::Client;
 use page::{Shell, blocks};
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

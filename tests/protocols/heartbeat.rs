@@ -1,6 +1,6 @@
 //! Fluentd's UDP heartbeat at the address of a `forward` listener.
 
-use millpond_actors::client::dialect::Dialect;
+use millpond_actors::testbed::dialect::Dialect;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 

@@ -4,8 +4,8 @@ use std::io::Write as _;
 
 use millpond::config::ListenerProtocol::Http;
 use millpond::limits::REQUEST_BYTES_MAX;
-use millpond_actors::client::dialect::{Dialect, Sample};
-use millpond_actors::client::ports::exchange;
+use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::ports::exchange;
 use serde_json::{Value, json};
 
 use super::harness::{MILLPOND, SOON, World, metric, now, wait_until};
@@ -136,11 +136,11 @@ async fn an_excess_stream_costs_no_other_record_and_a_fluent_retry_adds_only_wha
 
     // The refused stream fills the first parts of the request, and the known one follows it in the same shard.
     let long = "x".repeat(200_000);
-    let mut push = millpond_actors::client::http::StreamBody::new(r#"{service_name="new"}"#);
+    let mut push = millpond_client::http::StreamBody::new(r#"{service_name="new"}"#);
     (0..4).for_each(|_| push.push(now(), &long, []));
-    let mut known = millpond_actors::client::http::StreamBody::new(r#"{service_name="c", index="logs"}"#);
+    let mut known = millpond_client::http::StreamBody::new(r#"{service_name="c", index="logs"}"#);
     known.push(now(), &long, []);
-    let body = millpond_actors::client::http::encode([&push, &known]);
+    let body = millpond_client::http::encode([&push, &known]);
     let answer = world.post(1, "/loki/api/v1/push", "application/x-protobuf", body).await;
     assert!(answer.status == 400 && answer.text().starts_with("1 records stored, 4 records"), "{}", answer.text());
 }

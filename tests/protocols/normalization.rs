@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
-use millpond_actors::client::dialect::{Dialect, Sample};
-use millpond_actors::client::ports::{Ports, exchange};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::ports::{Ports, exchange};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use hyper::Method;
 use millpond::limits::LINE_BYTES_MAX;
-use millpond_actors::client::dialect::{Dialect, Sample};
-use millpond_actors::client::ports::{Ports, exchange};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::ports::{Ports, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
-use millpond_actors::client::dialect::{Dialect, Sample};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
 use serde_json::json;
 
 use super::harness::{World, now};

@@ -20,9 +20,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use millpond::id::Level;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::{LocalCluster, Plan};
 use millpond_actors::host::settings;
+use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_client::http::Client;
 use serde_json::Value;
 
 use crate::harness::{MILLPOND, SOON, World};

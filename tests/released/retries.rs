@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond_actors::client::dialect::{Dialect, Sample};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
 
 use crate::harness::{World, now};
 use crate::release::{Release, this_build};

@@ -1,7 +1,7 @@
 //! Revocation ends the open uses of a token, and a node that cannot know whether a token is valid answers 503.
 
 use futures_util::StreamExt as _;
-use millpond_actors::client::http::Answer;
+use millpond_client::http::Answer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

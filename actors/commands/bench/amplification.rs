@@ -1,8 +1,8 @@
 //! How often nodes write a sealed byte: once by the seal, and again by each merge.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_client::http::Client;
 
 use super::Report;
 

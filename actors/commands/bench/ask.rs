@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use hyper::Method;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::LocalNode;
+use millpond_actors::testbed::local::LocalNode;
+use millpond_client::http::Client;
 use serde_json::Value;
 use tokio::time::Instant;
 

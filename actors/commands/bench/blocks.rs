@@ -17,8 +17,8 @@ use millpond::label::Labels;
 use millpond::record::Stream;
 use millpond::storage::segment::Segment;
 use millpond::storage::snapshot;
-use millpond_actors::client::input::Line;
 use millpond_actors::host::disk::FolderDisk;
+use millpond_client::input::Line;
 
 use super::Report;
 use super::clock::Clock;
@@ -184,7 +184,7 @@ impl Packing {
 
 #[cfg(test)]
 mod tests {
-    use millpond_actors::client::input::Generator;
+    use millpond_client::input::Generator;
 
     use super::*;
 

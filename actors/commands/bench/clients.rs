@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use hyper::StatusCode;
 use hyper::header::RETRY_AFTER;
-use millpond_actors::client::http::{Answer, Client, Pusher};
-use millpond_actors::client::input::Generator;
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_client::http::{Answer, Client, Pusher};
+use millpond_client::input::Generator;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use clap::Args as ClapArgs;
 use millpond::id::NodeId;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::{LocalCluster, Plan};
-use millpond_actors::listeners::http::admin::nodes::{ClusterReport, MemberReport};
+use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_api::nodes::{ClusterReport, MemberReport};
+use millpond_client::http::Client;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args as ClapArgs;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::{LocalCluster, wait_ready};
-use millpond_actors::client::observe;
+use millpond_actors::testbed::local::{LocalCluster, wait_ready};
+use millpond_actors::testbed::observe;
+use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::super::traffic::{Pressure, Traffic};

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::board::Standing;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::input::{Generator, Line};
-use millpond_actors::client::local::{LocalCluster, Plan};
+use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_api::replicas::ReplicaStatus;
+use millpond_client::http::Client;
+use millpond_client::input::{Generator, Line};
 use tokio::time::{Instant, sleep};
 
 use super::super::traffic::{Pressure, Traffic};
@@ -98,7 +98,7 @@ async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Res
     let mut writers = traffic.start(pressure);
     let (mut most, mut at) = (0, Instant::now());
     while most < sealed {
-        let standings: Vec<Standing> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let standings: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
         let now: u64 = standings.iter().map(|standing| standing.segment_bytes).sum();
         if now > most {
             (most, at) = (now, Instant::now());

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args as ClapArgs;
-use millpond_actors::client::http::Client;
+use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::rest::quiet;

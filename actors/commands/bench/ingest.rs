@@ -11,10 +11,10 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::client::dialect::Dialect;
-use millpond_actors::client::http::{self, Client, Pusher, StreamBody};
-use millpond_actors::client::input::Line;
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::dialect::Dialect;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_client::http::{self, Client, Pusher, StreamBody};
+use millpond_client::input::Line;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -309,7 +309,7 @@ fn append_only(path: &Path, pushes: &[Push]) -> Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_actors::client::input::Generator;
+    use millpond_client::input::Generator;
 
     use super::*;
 

@@ -38,9 +38,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args as ClapArgs, Subcommand};
-use millpond_actors::client::http::Client;
-use millpond_actors::client::input::{self, Generator, Line};
-use millpond_actors::client::local::{LocalCluster, Plan};
+use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_client::http::Client;
+use millpond_client::input::{self, Generator, Line};
 
 use report::Report;
 

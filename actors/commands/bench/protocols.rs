@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use millpond::config::ListenerProtocol;
-use millpond_actors::board::Standing;
-use millpond_actors::client::dialect::{Dialect, Sample};
-use millpond_actors::client::http::Client;
-use millpond_actors::client::input::Line;
-use millpond_actors::client::local::{LocalCluster, Plan};
-use millpond_actors::client::ports::Ports;
+use millpond_actors::testbed::dialect::{Dialect, Sample};
+use millpond_actors::testbed::local::{LocalCluster, Plan};
+use millpond_actors::testbed::ports::Ports;
+use millpond_api::replicas::ReplicaStatus;
+use millpond_client::http::Client;
+use millpond_client::input::Line;
 
 use super::super::now;
 use super::super::whole::get;
@@ -69,7 +69,7 @@ async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Re
             ensure!(began.elapsed() < READY_WITHIN, "{url} does not seal its heads");
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        let standings: Vec<Standing> = get(&client, &format!("{url}/api/v1/replicas")).await?;
+        let standings: Vec<ReplicaStatus> = get(&client, &format!("{url}/api/v1/replicas")).await?;
         ends.extend(
             standings.iter().map(|standing| (standing.shard, standing.next_offset.0)).filter(|(_, end)| *end > 0),
         );

@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::client::http::{self, Client, StreamBody};
-use millpond_actors::client::input::Line;
-use millpond_actors::client::local::{LocalCluster, wait_ready};
+use millpond_actors::testbed::local::{LocalCluster, wait_ready};
+use millpond_client::http::{self, Client, StreamBody};
+use millpond_client::input::Line;
 use serde_json::Value;
 use tokio::time::timeout_at;
 

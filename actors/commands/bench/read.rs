@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
-use millpond_actors::client::input::{self, Generator, Line, PIECE_BYTES};
+use millpond_client::input::{self, Generator, Line, PIECE_BYTES};
 use serde_json::json;
 
 use super::report::Figure;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Result;
 use millpond::id::ShardId;
 use millpond::limits;
-use millpond_actors::board::Standing;
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_api::replicas::ReplicaStatus;
+use millpond_client::http::Client;
 use tokio::time::{Instant, sleep};
 
 use super::super::whole::get;
@@ -36,7 +36,7 @@ pub(super) struct Held {
 impl Held {
     /// As the node says itself.
     pub(super) async fn by(client: &Client, url: &str) -> Result<Self> {
-        let standings: Vec<Standing> = get(client, &format!("{url}/api/v1/replicas")).await?;
+        let standings: Vec<ReplicaStatus> = get(client, &format!("{url}/api/v1/replicas")).await?;
         let shards = || standings.iter().filter(|standing| standing.shard != ShardId::METADATA);
         Ok(Self {
             head_bytes: shards().map(|standing| standing.head_bytes).sum(),

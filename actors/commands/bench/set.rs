@@ -7,7 +7,7 @@
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
-use millpond_actors::client::input::{Generator, Line};
+use millpond_client::input::{Generator, Line};
 
 /// Raw bytes of the lines, over what `zstd -3` makes of them.
 const RATIO: (f64, f64) = (6.5, 7.2);

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use millpond_actors::client::http::{self, StreamBody};
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_client::http::{self, StreamBody};
 use serde_json::{Map, Value};
 
 use super::Report;

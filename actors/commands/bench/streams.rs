@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
-use millpond_actors::client::http::{self, Client, StreamBody};
-use millpond_actors::client::local::{LocalCluster, Plan, wait_ready};
+use millpond_actors::testbed::local::{LocalCluster, Plan, wait_ready};
+use millpond_client::http::{self, Client, StreamBody};
 use tokio::time::timeout_at;
 
 use super::super::now;

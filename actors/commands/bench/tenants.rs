@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args as ClapArgs;
 use millpond::access::TenantLimits;
-use millpond_actors::client::http::Client;
-use millpond_actors::listeners::http::admin::access::TenantRequest;
+use millpond_api::access::TenantRequest;
+use millpond_client::http::Client;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

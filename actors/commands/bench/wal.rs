@@ -13,8 +13,8 @@ use clap::Args as ClapArgs;
 use millpond::entry::{Entry, EntryKind, Position};
 use millpond::id::{Index, ReplicaId, ShardId, Term};
 use millpond::storage::wal::{LogOp, Wal, WalOptions};
-use millpond_actors::client::input::Generator;
 use millpond_actors::host::disk::FolderDisk;
+use millpond_client::input::Generator;
 
 use super::super::bytes_argument;
 use super::{Common, Report, Scratch, quantile};

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use millpond::backup::{AccessEntry, LimitsPlan, Manifest, TokenEntry};
 use millpond::limits;
-use millpond_actors::listeners::http::admin::restore::Step;
+use millpond_api::restore::{RestoredToken, Step};
 
 use super::Target;
 use crate::commands::{NodesArgs, ask, counted};
@@ -67,7 +67,9 @@ pub(super) async fn restore_limits(target: &Target, plan: LimitsPlan) -> Result<
 pub(super) async fn restore_tokens(target: &Target, tokens: &[TokenEntry]) -> Result<()> {
     let mut restored = Vec::new();
     for batch in tokens.chunks(limits::RESTORE_ACCESS_BATCH) {
-        let report = target.step(Step::Tokens(batch.to_vec())).await.context("restoring tokens")?.context(OLDER)?;
+        let restored_token = |entry: &TokenEntry| RestoredToken { sha256: entry.sha256, token: entry.token.clone() };
+        let step = Step::Tokens(batch.iter().map(restored_token).collect());
+        let report = target.step(step).await.context("restoring tokens")?.context(OLDER)?;
         for name in batch.iter().map(|entry| &entry.token.name) {
             match report.refused.get(name) {
                 Some(why) => say!("left out: the token {}: {}", names([name]), why.escape_debug())?,

@@ -27,12 +27,12 @@ use millpond::block::l0::Encoder;
 use millpond::config::StoreUrl;
 use millpond::id::{ClusterId, ShardId};
 use millpond::limits;
-use millpond_actors::backup::report::BackupReport;
 use millpond_actors::backup::store::Store;
-use millpond_actors::client::http::{Answer, Client, Outcome};
-use millpond_actors::client::observe::{self, ShardView};
-use millpond_actors::listeners::http::admin::restore::{STEPS, Step, StepReport, StepRequest};
 use millpond_actors::moment;
+use millpond_actors::testbed::observe::{self, ShardView};
+use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
+use millpond_api::restore::{STEPS, Step, StepReport, StepRequest};
+use millpond_client::http::{Answer, Client, Outcome};
 use serde::Deserialize;
 
 use super::backup::{Progress, chosen, store_argument};
@@ -109,7 +109,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let saved = store.access(&manifest.id).await?;
     let noted = store.progress(&manifest.id, cluster).await?;
     if !args.other_retention {
-        same_retention(manifest.retention.as_ref(), report.retention.as_ref())?;
+        same_retention(manifest.retention.as_ref(), report.retention.map(retention_entry).as_ref())?;
     }
     match &noted {
         Some(noted) if noted.finished => {}
@@ -174,6 +174,11 @@ async fn restore_records(
     let (records, took) = (counted(state.records, "records"), began.elapsed().as_secs_f64());
     say!("backup {} is restored: {records} of {} sent in {took:.1} s", manifest.id, human_bytes(all))?;
     Ok(state.progress)
+}
+
+fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> RetentionEntry {
+    let rule = |RetentionRuleReport { selector, age, tenant }| RuleEntry { selector, age, tenant };
+    RetentionEntry { age, bytes, rules: rules.into_iter().map(rule).collect() }
 }
 
 /// Both clusters must keep records by the same rules, as far as both say by which.

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use millpond::normalize::Normalizer;
 use millpond::reader::{Entry, Reader};
 use millpond::time::Time;
-use millpond_actors::client::http::{self, StreamBody};
-use millpond_actors::client::input::Line;
+use millpond_client::http::{self, StreamBody};
+use millpond_client::input::Line;
 use tokio::sync::mpsc;
 
 use super::dates::Dates;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use millpond::reader::{Entry, Reader, Refused};
 use millpond::time::{DateEvidence, DateOrder};
-use millpond_actors::client::input;
+use millpond_client::input;
 
 /// How much of a pipe waits at most, and for how long.
 const HELD_BYTES_MAX: usize = 32 << 20;

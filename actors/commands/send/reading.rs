@@ -6,7 +6,7 @@ use clap::Args as ClapArgs;
 use millpond::normalize::{Normalizer, Source};
 use millpond::reader::{FileOptions, Multiline, Reader};
 use millpond::time::{DateOrder, Moment, Zone};
-use millpond_actors::client::input::{self, Format};
+use millpond_client::input::{self, Format};
 
 use super::dates::{Dates, Lookahead};
 use crate::commands::now;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use millpond::cluster::{Cluster, Command, Group};
 use millpond::id::{Epoch, NodeId, ShardId};
 use millpond::placement::{Desired, MemberState, Move, MoveId, NodeView, Observed, Seat, ShardView, Wish, plan_moves};
+use millpond_api::moves::Stage;
 use serde::{Deserialize, Serialize};
 
 use super::report::{Led, NodeReport};
@@ -24,42 +25,6 @@ pub struct Facts<'a> {
     pub gone: &'a BTreeMap<NodeId, Duration>,
     /// How long a node may be unreachable before its replicas are moved.
     pub grace: Duration,
-}
-
-/// The progress of a move.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Stage {
-    /// The group has no known leader.
-    WaitsForLeader,
-    /// The new replica is not yet a follower.
-    Starting,
-    /// The new replica is receiving a snapshot.
-    Copying,
-    /// The new replica is receiving Raft log entries.
-    CatchingUp {
-        /// The highest index that the new replica has persisted.
-        matched: u64,
-        /// The leader's commit index.
-        committed: u64,
-    },
-    /// The Raft membership change is in progress.
-    ChangingMembers,
-    /// The end of the move is being committed to the metadata group.
-    Ending,
-}
-
-impl std::fmt::Display for Stage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::WaitsForLeader => f.write_str("waiting for a leader"),
-            Self::Starting => f.write_str("starting"),
-            Self::Copying => f.write_str("copying a snapshot"),
-            Self::CatchingUp { matched, committed } => write!(f, "catching up, entry {matched} of {committed}"),
-            Self::ChangingMembers => f.write_str("changing members"),
-            Self::Ending => f.write_str("ending"),
-        }
-    }
 }
 
 /// The running and proposed moves.
@@ -372,14 +337,22 @@ mod tests {
             (peer.active, peer.caught_up) = (false, false);
         }
         assert_eq!(say(&cluster, &led, soon).1, vec![], "the remaining replicas have no live majority");
-        assert_eq!(say(&cluster, &led, GRACE).1, [Command::CancelMove { id }], "the dead replica should be removed instead");
+        assert_eq!(
+            say(&cluster, &led, GRACE).1,
+            [Command::CancelMove { id }],
+            "the dead replica should be removed instead"
+        );
 
         apply(&mut cluster, &Command::ConfirmMove { id });
         assert_eq!(say(&cluster, &led, soon), (Stage::ChangingMembers, vec![]), "the replica may recover");
         assert_eq!(say(&cluster, &led, GRACE).1, [Command::WidenMove { id, remove: dies }]);
         apply(&mut cluster, &Command::WidenMove { id, remove: dies });
         led.members.voters.remove(&dead);
-        assert_eq!(say(&cluster, &led, GRACE), (Stage::ChangingMembers, vec![]), "only one of the two replicas has been removed");
+        assert_eq!(
+            say(&cluster, &led, GRACE),
+            (Stage::ChangingMembers, vec![]),
+            "only one of the two replicas has been removed"
+        );
         led.members.voters.retain(|id| *id == led.leader);
         assert_eq!(say(&cluster, &led, GRACE), (Stage::Ending, vec![Command::EndMove { id }]));
     }

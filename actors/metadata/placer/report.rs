@@ -10,11 +10,11 @@ use bytes::Bytes;
 use millpond::consensus::Role;
 use millpond::entry::Members;
 use millpond::id::{Index, NodeId, ReplicaId, ShardId};
+use millpond_api::tree::ActorState;
 use serde::{Deserialize, Serialize};
 
 use crate::board::{Follower, Phase, Standing};
 use crate::site::Site;
-use crate::tree::ActorState;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {

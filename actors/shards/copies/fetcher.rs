@@ -15,11 +15,12 @@ use millpond::limits;
 use millpond::storage::copy::{self, Arrived};
 use millpond::transfer::wire::{ChunkRequest, Manifest, ManifestRequest, Refusal};
 use millpond::transfer::{Effect, Event, Failure, Fetch};
+use millpond_api::moves::CopyKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::links::{CallError, FaultCode, Method};
 use crate::site::Site;
-use crate::site::copies::{CopyKind, CopyProgress};
+use crate::site::copies::CopyProgress;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 

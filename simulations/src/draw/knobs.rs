@@ -6,7 +6,7 @@
 
 use millpond::limits;
 
-use millpond_actors::client::dialect::Dialect;
+use millpond_actors::testbed::dialect::Dialect;
 
 use super::Dice;
 use crate::case::{Asking, Burden, Knobs, Merging};

@@ -36,7 +36,7 @@ fn the_same_seed_draws_the_same_case() {
 fn the_first_hundred_seeds_speak_every_protocol() {
     let spoken: BTreeSet<String> =
         (0..100).flat_map(|seed| draw(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
-    assert_eq!(spoken.len(), millpond_actors::client::dialect::Dialect::all().len() - 1, "{spoken:?}");
+    assert_eq!(spoken.len(), millpond_actors::testbed::dialect::Dialect::all().len() - 1, "{spoken:?}");
 }
 
 #[test]

@@ -29,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::time::Duration;
 
-use millpond_actors::client::dialect::Dialect;
+use millpond_actors::testbed::dialect::Dialect;
 
 use crate::draw::stream;
 use pen::Pen;

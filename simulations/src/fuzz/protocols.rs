@@ -9,7 +9,7 @@ use millpond::protocol::{
     Acceptance, BodyKind, Chunk, Encoding, Framer, Framing, GelfDatagrams, Outline, Preset, decode, forward, inflate,
     syslog,
 };
-use millpond_actors::client::dialect::{Dialect, Sample};
+use millpond_actors::testbed::dialect::{Dialect, Sample};
 
 use super::pen::Pen;
 use super::push::{self, NOW};

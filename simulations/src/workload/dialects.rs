@@ -6,9 +6,9 @@ use axum::http::{Method, StatusCode};
 use bytes::Bytes;
 use millpond::access::SINGLE_TENANT;
 use millpond::protocol::{Framing, Preset};
-use millpond_actors::client::dialect::{Dialect, SENT_UNDER, Sample};
 use millpond_actors::listeners::relay::Relay;
 use millpond_actors::listeners::stream;
+use millpond_actors::testbed::dialect::{Dialect, SENT_UNDER, Sample};
 use tokio::io::join;
 
 use super::Made;

@@ -2,7 +2,7 @@
 //!
 //! A token is shown once, in the answer to the request that makes it. The cluster keeps its hash.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -14,7 +14,7 @@ use millpond::matcher::Matcher;
 use millpond::query::parser::parse_selector;
 use millpond::query::pattern::StreamPattern;
 use millpond::query::tenant_label::TENANT_LABEL;
-use serde::{Deserialize, Serialize};
+use millpond_api::access::{TenantRequest, TokenReport, TokenRequest};
 use tokio::time::timeout;
 
 use super::cluster::carry;
@@ -26,55 +26,6 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_pa
 use crate::moment;
 use crate::secrets;
 use crate::site::Site;
-
-/// What a token is to allow.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct TokenRequest {
-    /// Its name.
-    pub name: String,
-    /// What its holder may do.
-    pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
-    #[serde(default)]
-    pub tenants: BTreeSet<String>,
-    /// Which streams it sees, as in LogQL; none: all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub select: Option<String>,
-    /// For how many seconds it is good; none: until it is revoked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires_in: Option<u64>,
-}
-
-/// A token that was given out.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct TokenReport {
-    /// Its name.
-    pub name: String,
-    /// What its holder may do.
-    pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
-    pub tenants: BTreeSet<String>,
-    /// Which streams it sees, as in LogQL; none: all.
-    pub select: Option<String>,
-    /// When it was made, RFC 3339.
-    pub created: Option<String>,
-    /// When it ends; none: when it is revoked.
-    pub expires: Option<String>,
-    /// The token itself; only in the answer to the request that makes it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
-}
-
-/// Limits for one tenant, or none any more.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct TenantRequest {
-    /// It.
-    pub tenant: String,
-    /// What it may use; none: what everybody may.
-    pub limits: Option<TenantLimits>,
-}
 
 pub fn routes(site: Site) -> Routes {
     Routes::builder(RouteClass::Admin, site)
@@ -92,39 +43,34 @@ fn selector(matchers: &[Matcher]) -> Option<String> {
     (!written.is_empty()).then(|| format!("{{{}}}", written.join(", ")))
 }
 
-impl TokenReport {
-    fn of(name: &str, grant: &Grant) -> Self {
-        let Grant { roles, tenants, matchers } = grant.clone();
-        let (select, name) = (selector(&matchers), name.to_owned());
-        Self { name, roles, tenants, select, created: None, expires: None, token: None }
-    }
-
-    fn of_token(Token { name, grant, created, expires }: &Token) -> Self {
-        let (created, expires) = (Some(moment::format(*created)), expires.map(moment::format));
-        Self { created, expires, ..Self::of(name, grant) }
-    }
+fn grant_report(name: &str, grant: &Grant) -> TokenReport {
+    let Grant { roles, tenants, matchers } = grant.clone();
+    let (select, name) = (selector(&matchers), name.to_owned());
+    TokenReport { name, roles, tenants, select, created: None, expires: None, token: None }
 }
 
-impl TokenRequest {
-    fn token(self, now: i64) -> Result<Token, RequestError> {
-        let matchers = self.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
-        StreamPattern::new(&matchers)?;
-        let sees = self.roles.contains(&Role::Read);
-        if self.select.is_some() && (matchers.is_empty() || !sees || self.roles.contains(&Role::Admin)) {
-            return Err(RequestError::bad_request(
-                "`select` narrows what a token with the role read sees, and an admin sees everything",
-            ));
-        }
-        if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
-            return Err(RequestError::bad_request(
-                "`select` sees only stored labels, not `__tenant_id__`: name the token's tenants instead",
-            ));
-        }
-        let life =
-            self.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
-        let grant = Grant { roles: self.roles, tenants: self.tenants, matchers };
-        Ok(Token { name: self.name, grant, created: now, expires: life.map(|life| now.saturating_add(life)) })
+fn token_report(Token { name, grant, created, expires }: &Token) -> TokenReport {
+    let (created, expires) = (Some(moment::format(*created)), expires.map(moment::format));
+    TokenReport { created, expires, ..grant_report(name, grant) }
+}
+
+fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
+    let matchers = request.select.as_deref().map_or_else(|| Ok(Vec::new()), parse_selector)?;
+    StreamPattern::new(&matchers)?;
+    let sees = request.roles.contains(&Role::Read);
+    if request.select.is_some() && (matchers.is_empty() || !sees || request.roles.contains(&Role::Admin)) {
+        return Err(RequestError::bad_request(
+            "`select` narrows what a token with the role read sees, and an admin sees everything",
+        ));
     }
+    if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
+        return Err(RequestError::bad_request(
+            "`select` sees only stored labels, not `__tenant_id__`: name the token's tenants instead",
+        ));
+    }
+    let life = request.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
+    let grant = Grant { roles: request.roles, tenants: request.tenants, matchers };
+    Ok(Token { name: request.name, grant, created: now, expires: life.map(|life| now.saturating_add(life)) })
 }
 
 /// Has a command carried out, if the identity may propose it.
@@ -142,16 +88,16 @@ async fn tokens(site: Site, request: Request) -> Result<Response, RequestError> 
     let identity = caller_identity(&request)?;
     let cluster = site.board.cluster().borrow().clone();
     let is_shown = |token: &&Token| identity.authorize(Operation::ManageToken(Some(token))).is_ok();
-    let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(TokenReport::of_token).collect();
+    let mut tokens: Vec<TokenReport> = cluster.access().tokens().filter(is_shown).map(token_report).collect();
     tokens.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(json(StatusCode::OK, &tokens))
 }
 
 async fn create(site: Site, request: Request) -> Result<Response, RequestError> {
     let identity = caller_identity(&request)?;
-    let token = read_json::<TokenRequest>(request).await?.token(site.env.clock.now())?;
+    let token = new_token(read_json(request).await?, site.env.clock.now())?;
     let secret = secrets::token().map_err(|error| RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
-    let mut report = TokenReport::of_token(&token);
+    let mut report = token_report(&token);
     let done = carry_as(&site, &identity, Command::CreateToken { hash: secrets::hash(&secret), token }).await?;
     report.token = Some(secret);
     let mut response = json(StatusCode::OK, &report);
@@ -181,5 +127,5 @@ async fn limit(site: Site, request: Request) -> Result<Response, RequestError> {
 async fn whoami(_: Site, request: Request) -> Result<Response, RequestError> {
     let identity = caller_identity(&request)?;
     let expires = identity.expires.map(moment::format);
-    Ok(json(StatusCode::OK, &TokenReport { expires, ..TokenReport::of(&identity.name, &identity.grant) }))
+    Ok(json(StatusCode::OK, &TokenReport { expires, ..grant_report(&identity.name, &identity.grant) }))
 }

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use millpond::config::StoreUrl;
 use millpond::limits;
+use millpond_api::backup::{BackupBegun, BackupRequest};
 
-use crate::backup::report::{BackupBegun, BackupRequest};
 use crate::backup::{Backups, BeginRefusal};
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};

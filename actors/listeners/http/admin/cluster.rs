@@ -18,7 +18,7 @@ use millpond::placement::{MoveReason, Wish};
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::nodes::UpgradeReport;
+use super::nodes::upgrade_report;
 use super::ops::crash_status;
 use crate::audit::Did;
 use crate::listeners::error::RequestError;
@@ -195,7 +195,7 @@ async fn replication(site: Site, request: Request) -> Result<Response, RequestEr
 async fn finish_upgrade(site: Site, request: Request) -> Result<Response, RequestError> {
     let Nothing {} = read_json(request).await?;
     let upgrade = site.board.cluster().borrow().upgrade(&site.board.levels());
-    let report = UpgradeReport::of(&upgrade);
+    let report = upgrade_report(&upgrade);
     if !report.waits.is_empty() {
         let why = format!("the upgrade cannot be finished: {}", report.waits.join(", "));
         return Err(RequestError::new(StatusCode::CONFLICT, why));

@@ -14,11 +14,12 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{FutureExt as _, StreamExt as _};
 use millpond::id::NodeId;
 use millpond::limits;
+use millpond_api::nodes::ClusterReport;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::nodes::{self, ClusterReport};
+use super::nodes;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::Params;
 use crate::listeners::http::common::urls::node_urls;

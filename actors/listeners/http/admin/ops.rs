@@ -12,13 +12,15 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::{BoxFuture, join_all};
 use millpond::cluster::Build;
 use millpond::config::Config;
-use millpond::id::{Boot, NodeId};
-use serde::{Deserialize, Serialize};
+use millpond::id::NodeId;
+use millpond_api::backup::BackupReport;
+use millpond_api::status::{SpaceReport, StatusReport};
+use millpond_api::tree::{ActorReport, ActorState, NodeTree, TreeReport};
+use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::backup::Backups;
-use crate::backup::report::BackupReport;
-use crate::board::{Board, Fill};
+use crate::board::Board;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
@@ -27,76 +29,9 @@ use crate::metadata::Greeting;
 use crate::metrics::{self, Metrics};
 use crate::site::Site;
 use crate::supervision::{CrashRefused, TreeHandle};
-use crate::tree::{ActorReport, ActorState, TreeReport};
 
 /// Asks another node for its tree; otherwise says why there is none.
 type AskTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
-
-/// The tree of one node among several, or why it did not show it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeTree {
-    /// The node's number.
-    pub node: NodeId,
-    /// Its address.
-    pub url: String,
-    /// Its tree.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tree: Option<TreeReport>,
-    /// Why there is none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-/// A node's disk, and what retention removed from it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpaceReport {
-    /// How full the disk is.
-    pub disk: Fill,
-    /// Segments that retention removed since their replicas were started.
-    pub dropped_segments: u64,
-    /// Bytes of their files.
-    pub dropped_bytes: u64,
-}
-
-/// A node in a few lines, as `GET /api/v1/status` answers it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct StatusReport {
-    /// The node's number.
-    pub node: NodeId,
-    /// Its name.
-    pub name: String,
-    /// The version of its binary.
-    pub version: String,
-    /// The life of its process.
-    pub boot: Boot,
-    /// When it started, RFC 3339.
-    pub started: String,
-    /// Seconds since then.
-    pub seconds: f64,
-    /// The cluster's name.
-    pub cluster: String,
-    /// The fingerprint of the cluster's settings, in hexadecimal.
-    pub fingerprint: String,
-    /// Whether it serves its shards.
-    pub ready: bool,
-    /// What is missing, where it does not.
-    pub reason: Option<String>,
-    /// Actors in each state.
-    pub actors: Vec<(ActorState, usize)>,
-    /// Restarts of all actors since the node started.
-    pub restarts: u64,
-    /// Its disk, and what retention removed from it.
-    #[serde(default)]
-    pub space: SpaceReport,
-    /// What it knows of backups.
-    #[serde(default)]
-    pub backup: BackupReport,
-    /// The records that it has refused since it started.
-    #[serde(default)]
-    pub refused: Vec<metrics::RefusedReport>,
-    /// Every replica and every link to a peer, with the facts it shows in the tree.
-    pub parts: Vec<ActorReport>,
-}
 
 /// What these routes answer from.
 struct OpsState {
@@ -304,9 +239,9 @@ mod tests {
     use millpond::access::Identity;
 
     use super::*;
-    use crate::client::http::Answer;
     use crate::metrics::Standing;
     use crate::supervision::{Actor, ActorError, Address, Own, Root, spawn_root};
+    use millpond_client::http::Answer;
 
     struct Idle;
 

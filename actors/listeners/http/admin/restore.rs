@@ -9,12 +9,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::future::join_all;
 use millpond::access::TenantLimits;
-use millpond::backup::{TokenEntry, is_backup_id};
+use millpond::backup::is_backup_id;
 use millpond::cluster::Command;
 use millpond::id::{Index, NodeId, ShardId};
 use millpond::limits;
 use millpond::placement::MemberState;
-use serde::{Deserialize, Serialize};
+use millpond_api::restore::{RestoredToken, STEPS, Step, StepReport, StepRequest};
+use millpond_api::tree::ActorReport;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::carry;
@@ -25,44 +26,6 @@ use crate::listeners::http::common::response::json;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::live::peers;
 use crate::site::Site;
-use crate::tree::ActorReport;
-
-/// The path of the route.
-pub const STEPS: &str = "/api/v1/restore/steps";
-
-/// The body of a request.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StepRequest {
-    /// The id of the backup.
-    pub backup: String,
-    /// What to do.
-    pub step: Step,
-}
-
-/// One step of a restore.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Step {
-    /// The restore begins or resumes.
-    Begin,
-    /// Sets limits. If a retention is among them, the response waits until every node applies it.
-    Limits(BTreeMap<String, TenantLimits>),
-    /// All records are stored.
-    End {
-        /// Their number.
-        records: u64,
-    },
-    /// Adds tokens.
-    Tokens(Vec<TokenEntry>),
-}
-
-/// The response to a step.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct StepReport {
-    /// Tokens that the cluster refused, by name, and why.
-    pub refused: BTreeMap<String, String>,
-}
 
 pub fn routes(site: Site) -> Routes {
     Routes::builder(RouteClass::Admin, site).post(STEPS, RequiredAccess::ADMIN, step).build()
@@ -102,12 +65,12 @@ fn check_batch(items: usize) -> Result<(), RequestError> {
 /// Returns the names of the tokens that were added. One that is refused, as for a name that is taken, does not stop the others.
 async fn add_tokens(
     site: &Site,
-    tokens: Vec<TokenEntry>,
+    tokens: Vec<RestoredToken>,
     report: &mut StepReport,
 ) -> Result<Vec<String>, RequestError> {
     check_batch(tokens.len())?;
     let mut added = Vec::new();
-    for TokenEntry { sha256: hash, token } in tokens {
+    for RestoredToken { sha256: hash, token } in tokens {
         let name = token.name.clone();
         match carry(site, Command::CreateToken { hash, token }, &[]).await {
             Ok(_) => added.push(name),

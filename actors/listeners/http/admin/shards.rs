@@ -1,13 +1,14 @@
-//! `GET /api/v1/shards`: where each shard lives and how its replica on this node stands.
+//! `GET /api/v1/shards` and `/api/v1/replicas`: the placement of each shard, and the state of this node's replicas.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use millpond::consensus::Role;
-use millpond::id::{NodeId, ReplicaId};
+use millpond::id::{NodeId, ReplicaId, ShardId};
+use millpond_api::replicas::{FollowerStatus, ReplicaPhase, ReplicaRole, ReplicaStatus};
 use serde::Serialize;
 
-use crate::board::Standing;
+use crate::board::{Follower, Phase, Standing};
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
@@ -17,17 +18,17 @@ use crate::site::Site;
 #[derive(Debug, Serialize)]
 struct ShardReport {
     /// Its replicas, by node.
-    replicas: Vec<ReplicaReport>,
+    replicas: Vec<PlacedReplica>,
     /// Where clients reach the node that leads it.
     leader_url: Option<String>,
     /// How the replica on this node stands.
     #[serde(flatten)]
-    standing: Standing,
+    status: ReplicaStatus,
 }
 
 /// One replica of a shard.
 #[derive(Debug, Serialize)]
-struct ReplicaReport {
+struct PlacedReplica {
     /// The node that holds it.
     node: NodeId,
     /// The replica.
@@ -39,7 +40,10 @@ struct ReplicaReport {
 }
 
 pub fn routes(site: Site) -> Routes {
-    Routes::builder(RouteClass::Admin, site).get("/api/v1/shards", RequiredAccess::OPERATE, shards).build()
+    Routes::builder(RouteClass::Admin, site)
+        .get("/api/v1/shards", RequiredAccess::OPERATE, shards)
+        .get("/api/v1/replicas", RequiredAccess::OPERATE, replicas)
+        .build()
 }
 
 async fn shards(site: Site, _: Request) -> Response {
@@ -53,7 +57,61 @@ fn report(site: &Site, standing: Standing) -> ShardReport {
     let role = |node| if standing.leader == Some(node) { Role::Leader } else { Role::Follower };
     let replicas = placed.into_iter().flatten();
     let replicas = replicas
-        .map(|(node, replica)| ReplicaReport { node, replica, role: role(node), url: node_url(site, node) })
+        .map(|(node, replica)| PlacedReplica { node, replica, role: role(node), url: node_url(site, node) })
         .collect();
-    ShardReport { replicas, leader_url: standing.leader.and_then(|leader| node_url(site, leader)), standing }
+    ShardReport {
+        replicas,
+        leader_url: standing.leader.and_then(|leader| node_url(site, leader)),
+        status: replica_status(standing),
+    }
+}
+
+async fn replicas(site: Site, _: Request) -> Response {
+    let replicas = site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA));
+    json(StatusCode::OK, &replicas.map(replica_status).collect::<Vec<_>>())
+}
+
+fn replica_status(report: Standing) -> ReplicaStatus {
+    ReplicaStatus {
+        shard: report.shard,
+        replica: report.replica,
+        phase: match report.phase {
+            Phase::Absent => ReplicaPhase::Absent,
+            Phase::Recovering => ReplicaPhase::Recovering,
+            Phase::Serving => ReplicaPhase::Serving,
+            Phase::Down => ReplicaPhase::Down,
+        },
+        role: match report.role {
+            Role::Learner => ReplicaRole::Learner,
+            Role::Follower => ReplicaRole::Follower,
+            Role::PreCandidate => ReplicaRole::PreCandidate,
+            Role::Candidate => ReplicaRole::Candidate,
+            Role::Leader => ReplicaRole::Leader,
+        },
+        term: report.term,
+        leader: report.leader,
+        trimmed: report.trimmed,
+        sealed: report.sealed,
+        applied: report.applied,
+        committed: report.committed,
+        persisted: report.persisted,
+        appended: report.appended,
+        first_offset: report.first_offset,
+        next_offset: report.next_offset,
+        head_bytes: report.head_bytes,
+        unsealed_bytes: report.unsealed_bytes,
+        head_memory: report.head_memory,
+        unsealed_memory: report.unsealed_memory,
+        segments: report.segments,
+        segment_bytes: report.segment_bytes,
+        members: report.members,
+        dropped_segments: report.dropped_segments,
+        dropped_bytes: report.dropped_bytes,
+        followers: report.followers.into_iter().map(follower_status).collect(),
+    }
+}
+
+fn follower_status(follower: Follower) -> FollowerStatus {
+    let Follower { replica, learner, caught_up, node, matched, active, needs_snapshot } = follower;
+    FollowerStatus { replica, learner, caught_up, node, matched, active, needs_snapshot }
 }

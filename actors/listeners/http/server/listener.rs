@@ -18,8 +18,7 @@ use super::service::HttpService;
 use super::slots::ConnectionSlots;
 use super::socket::{ClientSocket, Slot};
 use super::threads::Threads;
-use crate::listeners::port::Port;
-use crate::listeners::port::PortSettings;
+use crate::listeners::port::{Port, PortSettings};
 use crate::supervision::{Actor, ActorError, Own};
 use crate::tls::Tls;
 

@@ -14,6 +14,7 @@ async fn node_routes() -> Routes {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
     config.node.data = dir.path().to_str().unwrap().to_owned();
     config.node.http = "127.0.0.1:0".parse().unwrap();
+    config.node.peer = None;
     let node = boot(config, Build::default()).await.unwrap();
     let routes = node.http().routes().clone();
     node.stop("the test has the route table").await;

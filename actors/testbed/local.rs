@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use millpond_client::credentials::Credentials;
+use millpond_client::http::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use thiserror::Error;
 use tokio::time::{Instant, sleep};
 
-use crate::client::credentials::Credentials;
-use crate::client::http::Client;
-use crate::client::observe;
+use crate::testbed::observe;
 use crate::tls::{self, TlsError};
 
 /// Ticks per second in `/proc/PID/stat`; fixed by the kernel's interface on every architecture that is served.
@@ -187,7 +187,7 @@ pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalEr
     let (mut ports, mut held) = (Vec::new(), Vec::new());
     let mut seed = [0; 8];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut seed)).map_err(io_error("drawing a port"))?;
-    let mut draw = crate::client::input::Generator::new(u64::from_le_bytes(seed));
+    let mut draw = millpond_client::input::Generator::new(u64::from_le_bytes(seed));
     for _ in 0..PORT_DRAWS_MAX {
         if ports.len() == count {
             return Ok((ports, held));

@@ -6,11 +6,10 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use millpond::protocol::BodyKind;
+use millpond_client::http::{self, StreamBody};
 use prost::encoding::{self as proto, WireType};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
-
-use super::http::{self, StreamBody};
 
 /// The index and the tag that records are sent under.
 pub const SENT_UNDER: &str = "logs";

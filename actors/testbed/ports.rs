@@ -9,11 +9,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use millpond::config::ListenerProtocol;
+use millpond_client::http::Client;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::dialect::Dialect;
-use super::http::Client;
 use super::local::LocalCluster;
 
 /// Where the nodes of a cluster take records.

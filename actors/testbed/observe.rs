@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hyper::StatusCode;
+use millpond_client::http::{Client, LoadError};
 use serde::Deserialize;
 use thiserror::Error;
-
-use crate::client::http::{Client, LoadError};
 
 /// Records that one page asks for. A node reads whole blocks for a page, so that many small pages cost it dearly.
 pub const PAGE_RECORDS: u64 = 20_000;

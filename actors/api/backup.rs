@@ -1,6 +1,5 @@
 //! Request and response types of `/api/v1/backup`.
 
-use millpond::backup::RetentionEntry;
 use serde::{Deserialize, Serialize};
 
 /// The body of `POST /api/v1/backup`, which starts a backup of the cluster.
@@ -32,7 +31,7 @@ pub struct BackupReport {
     pub last_success: Option<i64>,
     /// This node's retention settings. Older versions omit the field.
     #[serde(default)]
-    pub retention: Option<RetentionEntry>,
+    pub retention: Option<RetentionReport>,
 }
 
 /// The status of a running backup.
@@ -74,4 +73,25 @@ pub struct Counts {
     pub bytes_uploaded: u64,
     /// Bytes that were already in the store.
     pub bytes_reused: u64,
+}
+
+/// The retention settings of a cluster, with each value written as in the cluster file. The default keeps records forever.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionReport {
+    /// The maximum age of a record.
+    pub age: Option<String>,
+    /// The maximum size of the sealed records.
+    pub bytes: Option<String>,
+    #[serde(default)]
+    pub rules: Vec<RetentionRuleReport>,
+}
+
+/// A shorter retention age for some streams.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionRuleReport {
+    /// A LogQL stream selector.
+    pub selector: String,
+    pub age: String,
+    /// `None` if the rule applies to all tenants.
+    pub tenant: Option<String>,
 }

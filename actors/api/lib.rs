@@ -1,0 +1,10 @@
+//! The request and response types of Millpond's HTTP API, shared by the node and its clients. Field names are part of the API.
+
+pub mod access;
+pub mod backup;
+pub mod moves;
+pub mod nodes;
+pub mod replicas;
+pub mod restore;
+pub mod status;
+pub mod tree;

@@ -1,0 +1,125 @@
+//! `/api/v1/replicas`: the state of the replicas on a node.
+
+use millpond::entry::Members;
+use millpond::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
+use serde::{Deserialize, Serialize};
+
+/// The state of one replica on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    pub shard: ShardId,
+    /// `None` if no replica of the shard is placed on this node.
+    pub replica: Option<ReplicaId>,
+    pub phase: ReplicaPhase,
+    pub role: ReplicaRole,
+    pub term: Term,
+    /// The leader's node, as far as this node knows.
+    pub leader: Option<NodeId>,
+    /// The last index that was removed from the Raft log.
+    pub trimmed: Index,
+    /// The last index whose records are in registered segments.
+    pub sealed: Index,
+    pub applied: Index,
+    pub committed: Index,
+    /// The last index that is durable on this node.
+    pub persisted: Index,
+    /// The last index of the Raft log.
+    pub appended: Index,
+    /// The lowest offset that retention has not removed.
+    pub first_offset: Offset,
+    /// The offset that the next record will get.
+    pub next_offset: Offset,
+    /// Raw bytes of applied records that are not in a registered segment.
+    pub head_bytes: u64,
+    /// The part of `head_bytes` that no seal has claimed yet.
+    pub unsealed_bytes: u64,
+    /// Memory used by the records of `head_bytes`.
+    #[serde(default)]
+    pub head_memory: u64,
+    /// Memory used by the records of `unsealed_bytes`.
+    #[serde(default)]
+    pub unsealed_memory: u64,
+    /// The number of registered segments.
+    pub segments: usize,
+    pub segment_bytes: u64,
+    /// The Raft membership as of the applied index.
+    pub members: Members,
+    /// Segments that retention has removed since the replica started.
+    pub dropped_segments: u64,
+    pub dropped_bytes: u64,
+    /// The other replicas, if this one is the leader.
+    pub followers: Vec<FollowerStatus>,
+}
+
+impl ReplicaStatus {
+    /// Returns the status of a shard that has no replica on the node.
+    pub fn absent(shard: ShardId) -> Self {
+        Self {
+            shard,
+            replica: None,
+            phase: ReplicaPhase::Absent,
+            role: ReplicaRole::Follower,
+            term: Term(0),
+            leader: None,
+            trimmed: Index(0),
+            sealed: Index(0),
+            applied: Index(0),
+            committed: Index(0),
+            persisted: Index(0),
+            appended: Index(0),
+            first_offset: Offset(0),
+            next_offset: Offset(0),
+            head_bytes: 0,
+            unsealed_bytes: 0,
+            head_memory: 0,
+            unsealed_memory: 0,
+            segments: 0,
+            segment_bytes: 0,
+            members: Members::default(),
+            dropped_segments: 0,
+            dropped_bytes: 0,
+            followers: Vec::new(),
+        }
+    }
+}
+
+/// The lifecycle phase of a replica's actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReplicaPhase {
+    /// No replica of the shard runs on this node.
+    Absent,
+    /// The replica is loading its snapshot and its Raft log.
+    Recovering,
+    Serving,
+    /// The actor has exited and will be restarted. `/api/v1/tree` shows the reason.
+    Down,
+}
+
+/// The Raft role of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReplicaRole {
+    /// A learner, or a replica that is not a member of the group.
+    Learner,
+    Follower,
+    PreCandidate,
+    Candidate,
+    Leader,
+}
+
+/// The replication progress of a follower, as its leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowerStatus {
+    pub replica: ReplicaId,
+    pub learner: bool,
+    /// True if it has all of the leader's entries except those in flight.
+    pub caught_up: bool,
+    pub node: NodeId,
+    /// The highest index that it is known to have persisted.
+    pub matched: Index,
+    /// True if it has responded recently.
+    pub active: bool,
+    /// True if it needs entries that the leader's Raft log no longer holds.
+    pub needs_snapshot: bool,
+}

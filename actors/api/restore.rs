@@ -1,0 +1,72 @@
+//! `POST /api/v1/restore/steps`: the steps of a restore other than storing records.
+
+use std::collections::BTreeMap;
+
+use millpond::access::{TenantLimits, Token, TokenHash};
+use serde::{Deserialize, Serialize};
+
+/// The path of the route.
+pub const STEPS: &str = "/api/v1/restore/steps";
+
+/// The body of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StepRequest {
+    /// The id of the backup.
+    pub backup: String,
+    /// What to do.
+    pub step: Step,
+}
+
+/// One step of a restore.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Step {
+    /// The restore begins or resumes.
+    Begin,
+    /// Sets limits. If a retention is among them, the response waits until every node applies it.
+    Limits(BTreeMap<String, TenantLimits>),
+    /// All records are stored.
+    End {
+        /// Their number.
+        records: u64,
+    },
+    /// Adds tokens.
+    Tokens(Vec<RestoredToken>),
+}
+
+/// The response to a step.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StepReport {
+    /// Tokens that the cluster refused, by name, and why.
+    pub refused: BTreeMap<String, String>,
+}
+
+/// A token from a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredToken {
+    /// The hash of the token's secret, as 64 hexadecimal digits.
+    #[serde(with = "hex")]
+    pub sha256: TokenHash,
+    #[serde(flatten)]
+    pub token: Token,
+}
+
+mod hex {
+    use millpond::access::TokenHash;
+    use serde::de::{Deserialize, Deserializer, Error};
+    use serde::ser::Serializer;
+
+    pub(super) fn serialize<S: Serializer>(hash: &TokenHash, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&hash.0.map(|byte| format!("{byte:02x}")).concat())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TokenHash, D::Error> {
+        let text = String::deserialize(from)?;
+        let digit = |digit: &u8| char::from(*digit).to_digit(16);
+        let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?).ok();
+        let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
+        let hash = bytes.and_then(|bytes| bytes.try_into().ok()).map(TokenHash);
+        hash.ok_or_else(|| D::Error::custom("expected 64 hexadecimal digits"))
+    }
+}

@@ -1,0 +1,94 @@
+//! `/api/v1/tree`: the supervision tree of a node, with each actor's state and restarts.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use millpond::id::{Boot, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// An actor's lifecycle state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ActorState {
+    /// An incarnation is starting and does not handle messages yet.
+    Starting,
+    Running,
+    /// The actor failed and is waiting to be restarted.
+    BackingOff,
+    /// The actor exhausted its restart budget. It is retried later, or its parent stops.
+    Down,
+    /// The actor is intentionally not running.
+    Stopped,
+}
+
+impl fmt::Display for ActorState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::BackingOff => "backing-off",
+            Self::Down => "down",
+            Self::Stopped => "stopped",
+        })
+    }
+}
+
+/// The response to `GET /api/v1/tree`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TreeReport {
+    pub node: NodeId,
+    pub name: String,
+    /// Identifies this run of the process.
+    pub boot: Boot,
+    /// The process start time, in RFC 3339 format.
+    pub started: String,
+    /// The process uptime.
+    pub seconds: f64,
+    /// The root actors, with their children nested.
+    pub actors: Vec<ActorReport>,
+}
+
+/// One actor of a [`TreeReport`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ActorReport {
+    /// Unique within the node.
+    pub name: String,
+    /// The last component of the name, without its number.
+    pub kind: String,
+    /// The supervisor's name, or `None` for the root.
+    pub parent: Option<String>,
+    pub state: ActorState,
+    /// The time at which the actor entered `state`, in RFC 3339 format.
+    pub since: String,
+    /// The time spent in `state`.
+    pub seconds: f64,
+    pub restarts: u64,
+    /// The reason for the last exit.
+    pub last_reason: Option<String>,
+    /// The time of the last exit, in RFC 3339 format.
+    pub last_exit: Option<String>,
+    /// The number of queued messages.
+    pub mailbox: u64,
+    /// The number of messages handled by all incarnations.
+    pub handled: u64,
+    /// The restart policy, as text.
+    pub restart: Option<String>,
+    /// Details set by the actor, such as role, term, leader and applied index.
+    pub details: BTreeMap<String, String>,
+    pub children: Vec<ActorReport>,
+}
+
+/// The tree of one node among several, or why it did not show it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeTree {
+    /// The node's number.
+    pub node: NodeId,
+    /// Its address.
+    pub url: String,
+    /// Its tree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tree: Option<TreeReport>,
+    /// Why there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
