@@ -1,6 +1,6 @@
 //! Disk usage of this node, and whether it allows ingest.
 
-use serde::{Deserialize, Serialize};
+use millpond_api::status::{Fill, Mark};
 use tokio::sync::watch;
 
 /// Free disk space as last seen by the log writer.
@@ -11,35 +11,6 @@ pub enum Room {
     Ample,
     /// Only the reserve is left. Ingest is refused, but consensus continues.
     ReserveOnly,
-}
-
-/// The highest watermark that disk usage has reached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Mark {
-    #[default]
-    None,
-    /// An operator should free or add disk space.
-    Warning,
-    /// Ingest is refused, to leave space for sealing, retention and consensus.
-    Refusing,
-}
-
-/// Disk usage at the last measurement.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fill {
-    pub free_bytes: u64,
-    /// Free and used bytes together.
-    pub total_bytes: u64,
-    pub mark: Mark,
-}
-
-impl Fill {
-    /// Returns the used space in percent, rounded down, or 0 before the first measurement.
-    pub fn used_percent(&self) -> u64 {
-        let used = u128::from(self.total_bytes.saturating_sub(self.free_bytes));
-        u64::try_from(used * 100 / u128::from(self.total_bytes.max(1))).expect("a percentage is at most 100")
-    }
 }
 
 /// The state of the disk that holds the data directory.

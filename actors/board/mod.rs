@@ -32,7 +32,7 @@ use millpond::id::NodeId;
 
 pub use self::announcement::Announcement;
 pub use self::cluster::ClusterView;
-pub use self::disk::{DiskState, Fill, Mark, Room};
+pub use self::disk::{DiskState, Room};
 pub use self::freshness::{Confirmation, Freshness};
 pub use self::peers::PeerTable;
 pub use self::shards::{LEADER_POLL, Seat, ShardTable};

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use millpond::storage::disk::Disk;
+use millpond_api::status::Mark;
 
-use crate::board::{Board, Mark};
+use crate::board::Board;
 use crate::metrics::Metrics;
 
 /// Registers gauges for the size of the disk and for the watermarks that its usage has reached.
@@ -25,9 +26,9 @@ pub fn register(metrics: &Metrics, disk: &Arc<dyn Disk>, state: &Board) {
 mod tests {
     use millpond::id::NodeId;
     use millpond::storage::lossy::LossyDisk;
+    use millpond_api::status::Fill;
 
     use super::*;
-    use crate::board::Fill;
     use crate::metrics::tests::assert_scraped;
     use crate::supervision::tests::test_tree;
 

@@ -8,25 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use prometheus_client::metrics::counter::Counter;
-use serde::{Deserialize, Serialize};
+use millpond_api::status::RefusedReport;
 use tokio::time::Instant;
 
 use crate::metrics::{CounterFamily, MetricSet, Metrics};
 
 /// A protocol and a reason.
 type RefusalCause = (&'static str, &'static str);
-
-/// The records that a node has refused for one protocol and reason since it started.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RefusedReport {
-    pub protocol: String,
-    /// The `reason` label of the metrics.
-    pub reason: String,
-    /// The number of records. A record that is sent again is counted again.
-    pub records: u64,
-    /// Seconds since the last refusal.
-    pub seconds_ago: u64,
-}
 
 /// Counters of ingest requests and their records.
 #[derive(Debug)]

@@ -5,38 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use millpond::id::{NodeId, ShardId};
 use millpond::limits;
-use serde::{Deserialize, Serialize};
+use millpond_api::moves::{CopyKind, CopyReport};
 use tokio::time::Instant;
 
 /// The number of samples kept within the window over which the rate is measured.
 const SAMPLES: u32 = 8;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum CopyKind {
-    /// A snapshot with its segments.
-    Snapshot,
-    /// A replacement for a damaged file.
-    Repair,
-}
-
-/// The progress of one running transfer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyReport {
-    /// The Raft group, such as `shard-3` or `metadata`.
-    pub shard: String,
-    pub kind: CopyKind,
-    /// The source node, or `None` while the transfer waits for a slot or for the first response.
-    pub source: Option<NodeId>,
-    /// The bytes received so far.
-    pub bytes: u64,
-    /// The total size, or 0 until the source has reported it.
-    pub total_bytes: u64,
-    /// The rate over the last few seconds.
-    pub bytes_per_second: u64,
-    /// Seconds since the last byte arrived.
-    pub idle_seconds: u64,
-}
 
 #[derive(Debug)]
 struct Tracked {

@@ -1,10 +1,10 @@
 //! Metrics of the actors in the supervision tree.
 
+use millpond_api::tree::ActorState;
 use prometheus_client::metrics::MetricType::{Counter, Gauge};
 
 use super::{ActorRecord, TreeHandle};
 use crate::metrics::Metrics;
-use crate::tree::ActorState;
 
 /// Registers metrics that are read from the record of each actor.
 pub fn register(metrics: &Metrics, tree: &TreeHandle) {

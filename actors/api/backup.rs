@@ -1,0 +1,97 @@
+//! Request and response types of `/api/v1/backup`.
+
+use serde::{Deserialize, Serialize};
+
+/// The body of `POST /api/v1/backup`, which starts a backup of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRequest {
+    /// The destination: `file:///DIRECTORY` on the node, or `s3://BUCKET/PREFIX`.
+    pub url: String,
+}
+
+/// The response to a [`BackupRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupBegun {
+    pub id: String,
+}
+
+/// A node's backup status: the response to `GET /api/v1/backup`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupReport {
+    /// The cluster id in hexadecimal, or `None` until the cluster has formed.
+    pub cluster: Option<String>,
+    /// The destination URL of scheduled backups, if a schedule is configured.
+    pub schedule: Option<String>,
+    /// The backup that is running on this node.
+    pub running: Option<RunReport>,
+    /// The last backup that ended on this node.
+    pub last: Option<EndReport>,
+    /// The start time of the newest successful backup known to this node, in seconds since the Unix epoch.
+    pub last_success: Option<i64>,
+    /// This node's retention settings. Older versions omit the field.
+    #[serde(default)]
+    pub retention: Option<RetentionReport>,
+}
+
+/// The status of a running backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunReport {
+    pub id: String,
+    pub url: String,
+    #[serde(flatten)]
+    pub counts: Counts,
+}
+
+/// The result of a finished or failed backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndReport {
+    pub id: String,
+    pub url: String,
+    #[serde(flatten)]
+    pub counts: Counts,
+    /// Set if the backup failed.
+    pub error: Option<String>,
+}
+
+/// The progress counters of a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// The number of shards in the cluster.
+    pub shards: u64,
+    pub shards_done: u64,
+    /// Segments found so far.
+    pub segments: u64,
+    pub segments_uploaded: u64,
+    /// Segments that were already in the store.
+    pub segments_reused: u64,
+    /// Segments that were read from another replica because the leader's file did not match its manifest.
+    #[serde(default)]
+    pub segments_elsewhere: u64,
+    /// The total size of the segments found so far.
+    pub bytes: u64,
+    pub bytes_uploaded: u64,
+    /// Bytes that were already in the store.
+    pub bytes_reused: u64,
+}
+
+/// The retention settings of a cluster, with each value written as in the cluster file. The default keeps records forever.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionReport {
+    /// The maximum age of a record.
+    pub age: Option<String>,
+    /// The maximum size of the sealed records.
+    pub bytes: Option<String>,
+    #[serde(default)]
+    pub rules: Vec<RetentionRuleReport>,
+}
+
+/// A shorter retention age for some streams.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionRuleReport {
+    /// A LogQL stream selector.
+    pub selector: String,
+    pub age: String,
+    /// `None` if the rule applies to all tenants.
+    pub tenant: Option<String>,
+}
