@@ -1,145 +1,155 @@
-//! What a node does with what its peers send: each message goes to the actor it is for, at once; nothing here waits.
+//! Dispatches messages from peers: Raft messages to replicas, calls to the service that registered the method, and handshakes to the
+//! node state and the metadata actor. Nothing here blocks.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use millpond::id::{Boot, Level, NodeId, ShardId};
-use millpond::link::{Fault, Method};
+use millpond::link::{Fault, FaultCode, Method};
 use tokio::sync::watch;
 
-use crate::backup::seal;
 use crate::links::{Answer, Inbound, PeerState};
-use crate::live::{Live, peers};
 use crate::messages::ReplicaMessage;
-use crate::messages::append::AppendReply;
-use crate::metadata::govern;
-use crate::metadata::leadership;
-use crate::metadata::placer::report::NodeReport;
-use crate::metadata::placer::{PlacerMessage, PlanReply};
 use crate::metadata::{self, Greeted, Greeting, MetadataMessage};
-use crate::query::QueryGate;
 use crate::shards;
-use crate::shards::copies::{blocks, source};
 use crate::site::Site;
-use crate::supervision::{Address, ROOT};
+use crate::supervision::Address;
 
-/// The node's own half of every link.
+/// A request from a peer.
 #[derive(Debug)]
+pub struct PeerCall {
+    pub from: NodeId,
+    pub body: Bytes,
+    /// Sends the response. Dropping it tells the peer that there is none.
+    pub answer: Answer,
+}
+
+/// Serves one peer method. It runs on the link's actor, so it must not block.
+pub type PeerMethodHandler = Arc<dyn Fn(PeerCall) + Send + Sync>;
+
+/// Two handlers were registered for one peer method.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the peer method {method:?} is registered by both the `{first}` and the `{second}` service")]
+pub struct DuplicatePeerMethod {
+    method: Method,
+    first: &'static str,
+    second: &'static str,
+}
+
+/// The handler of each peer method, with the name of the service that registered it.
+#[derive(Clone, Default)]
+pub struct PeerMethods(BTreeMap<Method, (&'static str, PeerMethodHandler)>);
+
+impl PeerMethods {
+    pub fn register(
+        &mut self,
+        method: Method,
+        service: &'static str,
+        handler: PeerMethodHandler,
+    ) -> Result<(), DuplicatePeerMethod> {
+        match self.0.entry(method) {
+            Entry::Occupied(taken) => Err(DuplicatePeerMethod { method, first: taken.get().0, second: service }),
+            Entry::Vacant(free) => {
+                free.insert((service, handler));
+                Ok(())
+            }
+        }
+    }
+
+    /// Runs the method's handler. If there is none, responds like a node whose build does not know the method.
+    pub fn dispatch(&self, method: Method, call: PeerCall) {
+        match self.0.get(&method) {
+            Some((_, handler)) => handler(call),
+            None => call.answer.send(Err(Fault::of(FaultCode::UnknownMethod))),
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn serves(&self, method: Method) -> bool {
+        self.0.contains_key(&method)
+    }
+}
+
+/// Handles everything that arrives on this node's links.
 pub struct Reception {
     site: Site,
     metadata: Address<MetadataMessage>,
     greeting: watch::Receiver<Arc<Greeting>>,
-    query: QueryGate,
-    live: Live,
-    placer: Address<PlacerMessage>,
+    methods: PeerMethods,
 }
 
 impl Reception {
-    /// A reception that passes on to these actors.
     pub fn new(
         site: Site,
         metadata: Address<MetadataMessage>,
         greeting: watch::Receiver<Arc<Greeting>>,
-        query: QueryGate,
-        live: Live,
+        methods: PeerMethods,
     ) -> Self {
-        let placer = site.tree.seat("placer", Some(ROOT));
-        Self { site, metadata, greeting, query, live, placer }
-    }
-
-    /// An entry that another node forwards: the shard's number, then the command.
-    fn append(&self, mut body: Bytes, answer: Answer) {
-        if body.len() < 4 {
-            answer.send(Err(Fault::application(Bytes::from_static(b"an entry without a shard"))));
-            return;
-        }
-        let shard = ShardId(body.get_u32_le());
-        if shard == ShardId::METADATA {
-            answer.send(Err(Fault::application(Bytes::from_static(b"the metadata group takes no records"))));
-            return;
-        }
-        // Dropped where no such replica runs here, the reply says that the outcome is unknown.
-        let reply = AppendReply::peer(answer);
-        if let Some(replica) = self.site.board.replica(shard) {
-            let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
-        }
+        Self { site, metadata, greeting, methods }
     }
 }
 
 impl Inbound for Reception {
     fn raft(&self, from: NodeId, batch: Vec<(ShardId, Bytes)>) {
         for (shard, message) in batch {
-            if let Some(replica) = self.site.board.replica(shard) {
-                // A replica that is not running is a replica that lost a message, which raft repairs.
+            if let Some(replica) = self.site.board.shards().replica(shard) {
+                // If the replica is not running, the message is lost, which Raft tolerates.
                 let _ = replica.cast(ReplicaMessage::Receive { from, message });
             }
         }
     }
 
     fn call(&self, from: NodeId, method: Method, body: Bytes, answer: Answer) {
-        match method {
-            Method::Append => self.append(body, answer),
-            Method::Govern => govern::serve(&self.site, body, answer),
-            Method::Transfer => leadership::serve(&self.site, &body, answer),
-            Method::Scan | Method::Records => self.query.serve_peer(from, &body, answer),
-            Method::Leave => self.query.leave_peer(from, &body, answer),
-            Method::Manifest => source::manifest(&self.site, from, body, answer),
-            Method::Chunk => source::chunk(&self.site, from, body, answer),
-            Method::Block => blocks::serve(&self.site, &body, answer),
-            Method::Report => answer.send(Ok(NodeReport::of(&self.site).encode())),
-            // Dropped where the placer is not there, the answer says so.
-            Method::Plan => drop(self.placer.cast(PlacerMessage::Asked(PlanReply::Peer(answer)))),
-            Method::Tree => peers::serve_tree(&self.site, answer),
-            Method::Live => self.live.serve(&body, answer),
-            Method::Crash => peers::serve_crash(&self.site, &body, answer),
-            Method::Copies => peers::serve_copies(&self.site, answer),
-            Method::Seal => seal::serve(&self.site, from, &body, answer),
-        }
+        self.methods.dispatch(method, PeerCall { from, body, answer });
     }
 
     fn hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String> {
-        let greeting = self.greeting.borrow().clone();
-        let Greeted { hello, announced, build, usage } =
-            greeting.read(from_claimed, &hello, self.site.board.level())?;
-        self.site.board.heard(from_claimed, &announced);
-        self.site.board.knows_level(from_claimed, Level(build.protocol.newest));
-        self.site.board.hears_usage((from_claimed, hello.boot), &usage);
-        self.site.board.hears_blank(from_claimed, hello.claim.is_none().then_some(hello.store));
-        let verdict = greeting.judge(&hello);
-        // The metadata actor restarts with what the next hello, a second later, tells it.
+        let (state, greeting) = (&self.site.board, self.greeting.borrow().clone());
+        let Greeted { hello, announced, build, usage } = greeting.read(from_claimed, &hello, state.cluster().version())?;
+        state.record_announcement(from_claimed, &announced);
+        state.peers().set_supported_version(from_claimed, Level(build.protocol.newest));
+        state.tenants().merge_usage((from_claimed, hello.boot), &usage);
+        state.peers().set_empty_data_dir(from_claimed, hello.claim.is_none().then_some(hello.store));
+        let accepted = greeting.judge(&hello);
+        // If the metadata actor is restarting, it receives the next handshake a second later.
         let _ = self.metadata.cast(MetadataMessage::Greeted(hello));
-        verdict
+        accepted
     }
 
     fn our_hello(&self) -> Bytes {
-        let mut announced = self.site.board.announcement(self.site.env.clock.now());
-        announced.http = metadata::http(&self.site);
-        // Where the disk is full nothing is sealed, and the others go on without this node.
-        if self.site.board.takes_ingest().is_ok() {
-            let budget = shards::budget(&self.site);
-            announced.pressure = budget.pressure(self.site.board.heads(&budget));
+        let state = &self.site.board;
+        let mut announcement = state.announcement(self.site.env.clock.now());
+        announcement.http = metadata::http(&self.site);
+        // A node with a full disk cannot seal. It announces no pressure, so that its peers continue without it.
+        if state.disk().check_space().is_ok() {
+            let limits = shards::budget(&self.site);
+            announcement.pressure = limits.pressure(state.shards().heads(&limits));
         }
-        self.greeting.borrow().ours(&announced, &self.site.board.usage(self.site.env.boot), self.site.board.level())
+        let usage = state.tenants().usage(self.site.env.boot);
+        self.greeting.borrow().ours(&announcement, &usage, state.cluster().version())
     }
 
     fn news(&self) -> watch::Receiver<u64> {
-        self.site.board.news().subscribe()
+        self.site.board.shards().leadership_changes()
     }
 
     fn changed(&self, peer: NodeId, state: PeerState) {
         if state != PeerState::Connected {
-            self.site.board.lost(peer);
+            self.site.board.peer_disconnected(peer);
             let _ = self.metadata.cast(MetadataMessage::Parted(peer));
         }
     }
 
     fn doubted(&self, peer: NodeId) {
-        for replica in self.site.board.groups().filter_map(|shard| self.site.board.replica(shard)) {
-            // A replica that is not running follows nobody.
+        let shards = self.site.board.shards();
+        for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
+            // A replica that is not running has no leader to suspect.
             let _ = replica.cast(ReplicaMessage::Doubted(peer));
         }
     }
 
-    // What a peer says in its next hello tells everything there is to know.
+    // The peer's next handshake carries its complete state, so there is nothing to reset.
     fn restarted(&self, _: NodeId, _: Boot) {}
 }

@@ -1,0 +1,17 @@
+//! The service for external token issuers: refreshes their keys and serves sign-in.
+
+use super::Service;
+use crate::issuers::{Issuers, IssuersActor};
+use crate::listeners::http::admin::login;
+use crate::site::Site;
+use crate::supervision::{ChildSpec, ROOT};
+
+/// Without configured issuers, the service has routes but no actor.
+pub fn service(site: &Site, issuers: &Issuers) -> Service {
+    let service = Service::new("issuers").routes(login::routes(issuers.clone()));
+    if issuers.is_empty() {
+        return service;
+    }
+    let (address, issuers) = (site.tree.seat("issuers", Some(ROOT)), issuers.clone());
+    service.child(ChildSpec::new(&address, site.env.knobs.isolated, move || (IssuersActor, issuers.clone())))
+}

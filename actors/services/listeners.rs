@@ -1,0 +1,56 @@
+//! The service that accepts client connections, for HTTP and on the ports of other ingest protocols.
+
+use millpond::limits;
+use tokio::sync::watch;
+
+use super::Service;
+use crate::host::descriptors;
+use crate::listeners::http::server::listener::{HttpArguments, HttpListener, Listening};
+use crate::listeners::http::server::service::HttpService;
+use crate::listeners::http::server::slots::ConnectionSlots;
+use crate::listeners::metrics::ListenerMetrics;
+use crate::listeners::port_listener::PortListener;
+use crate::site::Site;
+use crate::supervision::{ChildSpec, Restart};
+
+const SUPERVISOR: &str = "listeners";
+
+/// Without `listening`, the supervisor has no children. `closing` becomes true when the node shuts down.
+pub fn service(site: &Site, listening: Option<Listening>, http: HttpService, closing: watch::Receiver<bool>) -> Service {
+    site.metrics.register::<ListenerMetrics>();
+    let insecure = site.config.node.insecure.into();
+    site.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
+    let arguments = listening.map(|listening| {
+        let places = connection_slots(site.config.node.limits.connections_max);
+        HttpArguments { listening, service: http, places, closing }
+    });
+    let context = site.clone();
+    Service::new(SUPERVISOR).supervisor(site, move || arguments.iter().flat_map(|http| listeners(&context, http)).collect())
+}
+
+fn listeners(site: &Site, http: &HttpArguments) -> Vec<ChildSpec> {
+    // The HTTP listener starts first so that it stops last: it waits for the connections of all listeners to close.
+    let (address, arguments) = (site.tree.seat("listeners/http", Some(SUPERVISOR)), http.clone());
+    let mut specs = vec![ChildSpec::new(&address, Restart::VITAL, move || (HttpListener, arguments.clone()))];
+    for (number, port) in (1..).zip(&http.listening.ports).filter(|(_, port)| port.http().is_none()) {
+        let address = site.tree.seat(&format!("listeners/{}-{number}", port.protocol()), Some(SUPERVISOR));
+        let arguments = (port.clone(), http.clone());
+        specs.push(ChildSpec::new(&address, site.env.knobs.isolated, move || (PortListener, arguments.clone())));
+    }
+    specs
+}
+
+/// Creates the configured number of connection slots, or fewer if the limit on open files is too low.
+fn connection_slots(configured: u64) -> ConnectionSlots {
+    let (configured, allowed) = (usize::try_from(configured).unwrap_or(usize::MAX), descriptors::raise());
+    let waiting = limits::CONNECTIONS_WAITING_MAX.min(allowed / limits::CONNECTIONS_WAITING_SHARE);
+    let served = configured.min((allowed / 4 * limits::CONNECTIONS_QUARTERS).saturating_sub(waiting).max(1));
+    if served < configured {
+        tracing::warn!(
+            configured,
+            served,
+            "the limit of {allowed} open files is too low for limits.connections_max: raise `ulimit -n`"
+        );
+    }
+    ConnectionSlots::new(served, waiting)
+}

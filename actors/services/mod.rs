@@ -1,0 +1,123 @@
+//! The services that make up a node. A [`Service`] bundles the actors, HTTP routes and peer methods of one feature.
+//!
+//! To add a service, write a function that returns a [`Service`], and add it to the list in [`crate::node`]. The function also
+//! registers the service's metrics: see [`crate::metrics`]. A new peer method needs a wire number in [`Method`].
+//!
+//! ```text
+//! pub fn service(site: &Site) -> Service {
+//!     let (address, metrics) = (site.tree.seat("alerts", Some(ROOT)), site.metrics.of::<AlertMetrics>());
+//!     let routes = Routes::builder(RouteClass::Admin, site.clone()).get("/api/v1/alerts", RequiredAccess::OPERATE, list);
+//!     Service::new("alerts")
+//!         .child(ChildSpec::new(&address, site.env.knobs.isolated, move || (Alerts, Arc::clone(&metrics))))
+//!         .routes(routes.build())
+//!         .peer_method(Method::Alerts, site, |site, call| serve(site, &call.body, call.answer))
+//! }
+//! ```
+
+pub mod audit;
+pub mod backup;
+pub mod certificates;
+pub mod disk_watch;
+pub mod ingest;
+pub mod issuers;
+pub mod links;
+pub mod listeners;
+pub mod live;
+pub mod log_writer;
+pub mod metadata;
+pub mod placer;
+pub mod query;
+pub mod shards;
+pub mod status;
+
+use std::sync::Arc;
+
+use crate::inbound::{DuplicatePeerMethod, PeerCall, PeerMethodHandler, PeerMethods};
+use crate::links::Method;
+use crate::listeners::http::routes::Routes;
+use crate::site::Site;
+use crate::supervision::{ChildSpec, ROOT, Restart, SupervisorActor, SupervisorMessage};
+
+/// Creates a child spec once the peer methods of all services are known.
+type ChildFactory = Box<dyn FnOnce(&PeerMethods) -> ChildSpec + Send>;
+
+/// The parts that one feature contributes to a node. Each part is optional.
+#[must_use]
+pub struct Service {
+    name: &'static str,
+    children: Vec<ChildFactory>,
+    routes: Routes,
+    peer_methods: Vec<(Method, PeerMethodHandler)>,
+}
+
+impl Service {
+    pub fn new(name: &'static str) -> Self {
+        Self { name, children: Vec::new(), routes: Routes::default(), peer_methods: Vec::new() }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Adds an actor under the root supervisor. Children start in the order in which they are added.
+    pub fn child(self, spec: ChildSpec) -> Self {
+        self.child_with_peer_methods(move |_| spec)
+    }
+
+    /// Like [`Self::child`], for an actor that needs the peer methods of all services, including later ones.
+    pub fn child_with_peer_methods(mut self, make: impl FnOnce(&PeerMethods) -> ChildSpec + Send + 'static) -> Self {
+        self.children.push(Box::new(make));
+        self
+    }
+
+    /// Adds a vital supervisor that has the service's name and no work of its own. Each of its incarnations calls `children`.
+    pub fn supervisor(self, site: &Site, children: impl Fn() -> Vec<ChildSpec> + Send + Sync + 'static) -> Self {
+        let address = site.tree.seat::<SupervisorMessage>(self.name, Some(ROOT));
+        self.child(ChildSpec::new(&address, Restart::VITAL, move || (SupervisorActor, children())))
+    }
+
+    /// Adds HTTP routes. Each route declares the access that it requires.
+    pub fn routes(self, routes: Routes) -> Self {
+        Self { routes: self.routes.merge(routes), ..self }
+    }
+
+    /// Serves a method that peers call. `handler` receives a clone of `state`, and must not block.
+    pub fn peer_method<S>(mut self, method: Method, state: &S, handler: fn(&S, PeerCall)) -> Self
+    where
+        S: Clone + Send + Sync + 'static,
+    {
+        let state = state.clone();
+        self.peer_methods.push((method, Arc::new(move |call| handler(&state, call))));
+        self
+    }
+}
+
+/// The combined parts of a node's services.
+#[derive(Default)]
+pub struct ServiceTable {
+    children: Vec<ChildFactory>,
+    routes: Routes,
+    peer_methods: PeerMethods,
+}
+
+impl ServiceTable {
+    /// Appends a service. Fails if one of its peer methods is already served, and panics on a duplicate route.
+    pub fn add(&mut self, service: Service) -> Result<(), DuplicatePeerMethod> {
+        for (method, handler) in service.peer_methods {
+            self.peer_methods.register(method, service.name, handler)?;
+        }
+        self.routes = std::mem::take(&mut self.routes).merge(service.routes);
+        self.children.extend(service.children);
+        Ok(())
+    }
+
+    /// Returns the routes of the services added so far.
+    pub fn routes(&self) -> &Routes {
+        &self.routes
+    }
+
+    /// Returns the children of the root supervisor, in start order.
+    pub fn into_children(self) -> Vec<ChildSpec> {
+        self.children.into_iter().map(|make| make(&self.peer_methods)).collect()
+    }
+}
