@@ -1,15 +1,15 @@
-//! The house rules that a compiler does not hold: which room may import which, and what every file looks like.
+//! Source rules that the compiler does not enforce: the allowed imports between modules, and conventions for every file.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a panic fails the test")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A room and the rooms it may import, all of which stand above it. A room may always import itself.
+/// A module and the modules that it may import, which must all be listed before it. A module may always import itself.
 type Rule = (&'static str, &'static str);
 
-/// The rooms of `src/`.
+/// The modules of `src/`.
 const CORE: [Rule; 32] = [
     ("id", ""),
     ("limits", ""),
@@ -45,7 +45,7 @@ const CORE: [Rule; 32] = [
     ("lib", "mutant"),
 ];
 
-/// The rooms of `actors/`.
+/// The modules of `actors/`.
 const ACTORS: [Rule; 32] = [
     ("clock", ""),
     ("moment", ""),
@@ -108,7 +108,7 @@ const HTTP: [Rule; 10] = [
     ("mod", ""),
 ];
 
-/// What makes a core that is told the time and its draws depend on where it runs.
+/// APIs that would make the core nondeterministic. Time and random numbers are passed to it instead.
 const BANNED_IN_CORE: [&str; 14] = [
     "std::time::Instant",
     "SystemTime",
@@ -147,26 +147,26 @@ fn sources(folder: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Whether a file holds the tests of a room, which may look further than the room does.
+/// Returns true for a test file, which may import more than its module.
 fn is_test(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name == "tests.rs")
 }
 
-/// The text without what stands in comments, in tests at the end of the file, and in string literals that span a line.
+/// Returns a file's source without comments and without its trailing test module.
 fn code_of(path: &Path) -> String {
     let text = fs::read_to_string(path).unwrap();
     let text = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or(&text).to_owned();
     text.lines().map(|line| line.split("//").next().unwrap_or("")).collect::<Vec<_>>().join("\n")
 }
 
-/// The folder or file below `folder` that a file belongs to.
+/// Returns the top-level module of `folder` that contains a file.
 fn room_of(path: &Path, folder: &str) -> String {
     let first = path.strip_prefix(root().join(folder)).unwrap().components().next().unwrap();
     first.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned()
 }
 
-/// The rooms named after `crate::`, also within braces: `crate::{id, label::Labels}`. The binary names those of its library after
-/// `millpond_actors::`.
+/// Returns the modules named after `prefix`, including within braces as in `crate::{id, label::Labels}`. The binary's `millpond_actors::`
+/// counts as `crate::`.
 fn imports(code: &str, prefix: &str) -> Vec<String> {
     let code = code.replace("millpond_actors::", "crate::");
     let mut rooms = Vec::new();
@@ -196,8 +196,7 @@ fn imports(code: &str, prefix: &str) -> Vec<String> {
     rooms
 }
 
-/// Where a folder does not keep to its table: imports that it does not allow, rooms that it lacks, and what it allows and no
-/// file needs.
+/// Returns the violations of a table: forbidden imports, unlisted modules, and allowed imports that are unused.
 fn breaches(folder: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
     let table: BTreeMap<&str, BTreeSet<&str>> =
         table.iter().map(|(room, may)| (*room, may.split_whitespace().collect())).collect();
@@ -208,7 +207,7 @@ fn breaches(folder: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
             continue;
         }
         let Some(may) = table.get(room.as_str()) else {
-            wrong.push(format!("{}: the table has no room `{room}`", path.display()));
+            wrong.push(format!("{}: module `{room}` is missing from the table", path.display()));
             continue;
         };
         for import in imports(&code_of(&path), prefix).iter().filter(|import| **import != room) {
@@ -219,24 +218,24 @@ fn breaches(folder: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
         }
     }
     let unused = unused.into_iter().filter(|(_, imports)| !imports.is_empty());
-    wrong.extend(unused.map(|(room, imports)| format!("`{room}` may import {imports:?} and does not")));
+    wrong.extend(unused.map(|(room, imports)| format!("`{room}` may import {imports:?} but does not")));
     wrong
 }
 
-/// What a table allows a room to import that does not stand above it. Where there is none there is no circle.
+/// Returns the allowed imports that are not listed before their importer. If there are none, the table has no cycle.
 fn upside_down(table: &[Rule]) -> Vec<String> {
     let mut above = BTreeSet::new();
     let mut wrong = Vec::new();
     for (room, may) in table {
         let below = may.split_whitespace().filter(|import| !above.contains(import));
-        wrong.extend(below.map(|import| format!("`{import}` does not stand above `{room}`")));
+        wrong.extend(below.map(|import| format!("`{import}` is not listed before `{room}`")));
         above.insert(*room);
     }
     wrong
 }
 
 #[test]
-fn rooms_import_only_what_the_table_allows() {
+fn modules_import_only_what_the_table_allows() {
     let wrong = [
         breaches("src", "crate::", &CORE),
         breaches("actors", "crate::", &ACTORS),
@@ -247,33 +246,33 @@ fn rooms_import_only_what_the_table_allows() {
 }
 
 #[test]
-fn no_room_reaches_itself_through_others() {
+fn the_import_tables_have_no_cycles() {
     let wrong = [upside_down(&CORE), upside_down(&ACTORS), upside_down(&HTTP)].concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn a_circle_in_a_table_is_found() {
+fn a_cycle_in_a_table_is_detected() {
     let chain = [("ground", ""), ("walls", "ground"), ("roof", "ground walls")];
     assert!(upside_down(&chain).is_empty());
     let circle = [("ground", "roof"), ("walls", "ground"), ("roof", "ground walls")];
-    assert_eq!(upside_down(&circle), ["`roof` does not stand above `ground`"]);
+    assert_eq!(upside_down(&circle), ["`roof` is not listed before `ground`"]);
 }
 
 #[test]
-fn imports_are_read_also_within_braces() {
+fn imports_within_braces_are_parsed() {
     let code = "use crate::{id::{A, B}, label, record::Record};\nlet x = crate::limits::Y; use crate::class::Class;";
     assert_eq!(imports(code, "crate::"), ["id", "label", "record", "limits", "class"]);
 }
 
-/// Whether a word, or the beginning of a path, stands in the code by itself.
+/// Returns true if the code contains `word` at the start of an identifier or path.
 fn names(code: &str, word: &str) -> bool {
     let within = |before: char| before.is_ascii_alphanumeric() || before == '_';
     code.match_indices(word).any(|(at, _)| !code[..at].ends_with(within))
 }
 
 #[test]
-fn a_word_is_found_by_itself_and_not_within_another() {
+fn a_word_is_not_matched_inside_another_word() {
     assert!(names("use ractor::Actor;", "ractor") && names("(ractor)", "ractor"));
     assert!(!names("let extractor = Extractor::new();", "ractor"));
 }
@@ -293,7 +292,7 @@ fn the_core_has_no_clock_no_threads_and_no_hash_maps() {
 }
 
 #[test]
-fn every_file_opens_with_what_it_is_for() {
+fn every_file_starts_with_a_module_doc() {
     let folders = ["src", "actors", "simulations", "tests"];
     let headless: Vec<PathBuf> = folders
         .into_iter()
@@ -307,8 +306,8 @@ fn every_file_opens_with_what_it_is_for() {
 }
 
 #[test]
-fn no_file_speaks_of_what_is_outside_the_project() {
-    // Put together here, so that this file does not name them either.
+fn no_file_has_outside_references_or_unfinished_work() {
+    // Concatenated so that this file does not contain them either.
     let outside = [["..", "/shared"].concat(), ["/wo", "rk/"].concat(), ["DESIGN", ".md"].concat()];
     let unfinished = [["to", "do!("].concat(), ["FIX", "ME"].concat(), ["#[ig", "nore"].concat()];
     let mut wrong = Vec::new();

@@ -1,9 +1,9 @@
-//! What programs and people outside go by: routes, flags, configuration keys, metrics and exit codes. `promises.txt` lists them.
+//! Checks the public interface against `promises.txt`: routes, flags, configuration keys, metrics and exit codes.
 //!
-//! What stands there was released, or will be. A line goes only with a reason that its users would accept. Something new needs a line:
-//! the failed test prints it.
+//! Everything in that file has been or will be released. Remove a line only for a reason that users would accept. A new item needs a new
+//! line, which the failing test prints.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a panic fails the test")]
 
 mod harness;
 
@@ -24,15 +24,15 @@ fn promised(kind: &str) -> BTreeSet<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// Holds what there is to the list of its kind.
+/// Asserts that the actual items of one kind equal the promised ones.
 fn compare(kind: &str, there: &BTreeSet<String>) {
     let promised = promised(kind);
-    assert!(!promised.is_empty(), "nothing of the kind `{kind}` is promised");
+    assert!(!promised.is_empty(), "promises.txt has no lines of kind `{kind}`");
     let lines = |set: Vec<&String>| set.into_iter().map(|line| format!("\n  {line}")).collect::<String>();
     let gone = lines(promised.difference(there).collect());
-    assert!(gone.is_empty(), "promised, and gone or changed:{gone}");
+    assert!(gone.is_empty(), "promised, but removed or changed:{gone}");
     let new = lines(there.difference(&promised).collect());
-    assert!(new.is_empty(), "new, to be added to tests/promises.txt:{new}");
+    assert!(new.is_empty(), "new, add to tests/promises.txt:{new}");
 }
 
 fn help(command: &[String]) -> String {
@@ -41,16 +41,16 @@ fn help(command: &[String]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The indented lines below a heading of a help text.
+/// Returns the indented lines under a heading of a help text.
 fn below<'t>(help: &'t str, heading: &str) -> impl Iterator<Item = &'t str> {
     let lines = help.lines().skip_while(move |line| *line != heading).skip(1);
     lines.take_while(|line| line.is_empty() || line.starts_with(' ')).filter(|line| !line.is_empty())
 }
 
-/// A flag or an argument as a line of a help text has it, with what it takes. Other lines go on with the one before.
+/// Parses a help line into a flag or argument with its value name. Returns `None` for a continuation line.
 fn flag(line: &str) -> Option<String> {
     let words = line.trim_start();
-    // Explanations stand further to the right.
+    // Descriptions are indented further.
     let indent = line.len() - words.len();
     let said = words.split("  ").next()?;
     let long = said.find("--").map(|at| &said[at..]);
@@ -58,13 +58,13 @@ fn flag(line: &str) -> Option<String> {
     long.or(argument).filter(|_| indent <= 6).map(|said| said.trim_end_matches("...").to_owned())
 }
 
-/// What a command and those below it take, and how they exit.
+/// Collects the flags and exit codes of a command and its subcommands.
 fn walk(command: &mut Vec<String>, flags: &mut BTreeSet<String>, exits: &mut BTreeSet<String>) {
     let text = help(command);
     let name = if command.is_empty() { "-".to_owned() } else { command.join(" ") };
     let taken = below(&text, "Options:").chain(below(&text, "Arguments:")).filter_map(flag);
     flags.extend(taken.filter(|flag| flag != "--help").map(|flag| format!("flag {name} {flag}")));
-    // Every command that asks nodes takes these.
+    // Every command that connects to nodes has these flags.
     flags.extend(below(&text, "Access:").filter_map(flag).map(|flag| format!("flag access {flag}")));
     exits.extend(below(&text, "Exit codes:").map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -81,16 +81,16 @@ fn walk(command: &mut Vec<String>, flags: &mut BTreeSet<String>, exits: &mut BTr
 }
 
 #[test]
-fn every_flag_and_exit_code_is_there() {
+fn all_promised_flags_and_exit_codes_exist() {
     let (mut flags, mut exits) = (BTreeSet::new(), BTreeSet::new());
     walk(&mut Vec::new(), &mut flags, &mut exits);
     compare("flag", &flags);
     compare("exit", &exits);
 }
 
-/// `docs/CONFIG.md` is held to the code by a test of its own.
+/// A separate test checks `docs/CONFIG.md` against the code.
 #[test]
-fn every_configuration_key_is_there_and_of_its_type() {
+fn all_promised_configuration_keys_exist_with_their_types() {
     let (mut keys, mut table) = (BTreeSet::new(), String::new());
     for line in SETTINGS.lines() {
         if let Some(heading) = line.strip_prefix("## ") {
@@ -101,7 +101,7 @@ fn every_configuration_key_is_there_and_of_its_type() {
             table = format!("{file} {}.", heading.trim_matches(['[', ']', '`']));
         } else if let Some(row) = line.strip_prefix("| `") {
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-            // Rows of five cells are those of keys.
+            // Keys are in the rows with five cells.
             if let [key, kind, _, _, _, ""] = cells[..] {
                 keys.insert(format!("key {table}{} {kind}", key.trim_end_matches('`')));
             }
@@ -111,7 +111,7 @@ fn every_configuration_key_is_there_and_of_its_type() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_route_and_metric_is_there() {
+async fn all_promised_routes_and_metrics_exist() {
     let world = World::start(1, "").await;
     let text = world.get(1, "/metrics").await.text();
     let metrics = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(|line| format!("metric {line}"));

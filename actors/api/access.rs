@@ -5,51 +5,46 @@ use std::collections::BTreeSet;
 use millpond::access::{Role, TenantLimits};
 use serde::{Deserialize, Serialize};
 
-/// What a token is to allow.
+/// The body of `POST /api/v1/tokens`, which creates a token.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// Its name.
     pub name: String,
-    /// What its holder may do.
     pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
+    /// The tenants that the token may access. Empty means all.
     #[serde(default)]
     pub tenants: BTreeSet<String>,
-    /// Which streams it sees, as in LogQL; none: all.
+    /// A LogQL selector for the streams that the token may read. `None` means all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub select: Option<String>,
-    /// For how many seconds it is good; none: until it is revoked.
+    /// The lifetime in seconds. `None` means until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in: Option<u64>,
 }
 
-/// A token that was given out.
+/// An issued token, or the caller's own identity in `GET /api/v1/whoami`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct TokenReport {
-    /// Its name.
     pub name: String,
-    /// What its holder may do.
     pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
+    /// The tenants that the token may access. Empty means all.
     pub tenants: BTreeSet<String>,
-    /// Which streams it sees, as in LogQL; none: all.
+    /// A LogQL selector for the streams that the token may read. `None` means all.
     pub select: Option<String>,
-    /// When it was made, RFC 3339.
+    /// The creation time, in RFC 3339 format.
     pub created: Option<String>,
-    /// When it ends; none: when it is revoked.
+    /// The expiry time, in RFC 3339 format. `None` means valid until revoked.
     pub expires: Option<String>,
-    /// The token itself; only in the answer to the request that makes it.
+    /// The secret. Present only in the response that creates the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
 }
 
-/// Limits for one tenant, or none any more.
+/// The body of `POST /api/v1/tenants`, which sets or clears the limits of a tenant.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TenantRequest {
-    /// It.
     pub tenant: String,
-    /// What it may use; none: what everybody may.
+    /// `None` resets the tenant to the default limits.
     pub limits: Option<TenantLimits>,
 }

@@ -3,39 +3,38 @@
 use millpond::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// A move under way.
+/// A replica move in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveReport {
-    /// Its number.
     pub id: u64,
-    /// The group, such as `shard-3` or `metadata`.
+    /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
-    /// Whose replica goes.
+    /// The node that loses a replica.
     pub from: Option<NodeId>,
-    /// Where a replica comes.
+    /// The node that gains a replica.
     pub to: Option<NodeId>,
-    /// What for.
+    /// The reason for the move.
     pub why: String,
-    /// How far it is, in words, as the node knows that leads the metadata group.
+    /// The progress as text, as reported by the leader of the metadata group.
     pub stage: String,
-    /// The same for programs; none where that node does not say.
+    /// Like `stage`, but machine-readable. `None` if the leader did not report it.
     #[serde(default)]
     pub step: Option<Stage>,
-    /// Bytes and rate, while a snapshot is copied.
+    /// The progress of the snapshot transfer, if one is running.
     #[serde(default)]
     pub copy: Option<CopyReport>,
 }
 
-/// A move that should begin.
+/// A replica move that the planner proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WishReport {
-    /// The group, such as `shard-3` or `metadata`.
+    /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
-    /// Whose replica would go.
+    /// The node that would lose a replica.
     pub from: Option<NodeId>,
-    /// Where a replica would come.
+    /// The node that would gain a replica.
     pub to: Option<NodeId>,
-    /// What for.
+    /// The reason for the move.
     pub why: String,
 }
 
@@ -75,31 +74,30 @@ impl std::fmt::Display for Stage {
     }
 }
 
-/// What is copied.
+/// The content of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyKind {
     /// A snapshot with its segments.
     Snapshot,
-    /// A file in the place of a damaged one.
+    /// A replacement for a corrupt file.
     Repair,
 }
 
-/// One copy under way.
+/// A transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// The group, such as `shard-3` or `metadata`.
+    /// The Raft group, such as `shard-3` or `metadata`.
     pub shard: String,
-    /// What is copied.
     pub kind: CopyKind,
-    /// The node that is read; none while the copy waits for room or for an answer.
+    /// The source node. `None` while the transfer waits for capacity or for a response.
     pub source: Option<NodeId>,
-    /// Bytes that are here.
+    /// Bytes received so far.
     pub bytes: u64,
-    /// Bytes in all; 0 until the source has said it.
+    /// The total size, or 0 until the source has reported it.
     pub total_bytes: u64,
-    /// The rate of the last seconds.
+    /// The rate over the last few seconds.
     pub bytes_per_second: u64,
-    /// Seconds since the last byte came.
+    /// Seconds since the last byte arrived.
     pub idle_seconds: u64,
 }

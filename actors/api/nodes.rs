@@ -8,71 +8,66 @@ use serde::{Deserialize, Serialize};
 
 use crate::moves::MoveReport;
 
-/// This node, as `GET /api/v1/node` answers it. Stores and clusters are 32 hexadecimal digits.
+/// The response to `GET /api/v1/node`. Data directory ids and cluster ids are 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Its number.
     pub node: NodeId,
-    /// Its name.
     pub name: String,
-    /// The version of its binary.
     pub version: String,
-    /// Its data folder.
+    /// The id of its data directory.
     pub store: String,
-    /// The life of its process.
+    /// Identifies this run of the process.
     pub boot: Boot,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub address: String,
-    /// Where clients reach it.
+    /// The address for clients.
     pub http: String,
-    /// Its zone; empty: none.
+    /// Empty if it has no zone.
     pub zone: String,
-    /// The cluster it belongs to.
+    /// The id of its cluster.
     pub cluster: Option<String>,
-    /// `forming`: it waits for its peers; `outside`: a cluster is there that does not have its store on the roll;
-    /// `member`: it belongs to a cluster.
+    /// `forming` while it waits for its peers, `outside` if a cluster exists that does not list its data directory as a member, or
+    /// `member`.
     pub phase: String,
-    /// What it waits for and what to do about it.
+    /// Explains what the node is waiting for, and the operator's next step.
     pub waits: Option<String>,
-    /// `active`, `draining` or `removed`, once it has itself learned that it is a member.
+    /// `active`, `draining` or `removed`, once the node has learned that it is a member.
     pub state: Option<String>,
 }
 
-/// What a cluster must know of a node to let it join.
+/// The details that a cluster needs to add a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applicant {
-    /// Its number.
     pub node: NodeId,
-    /// Its data directory.
+    /// The id of its data directory.
     pub store: String,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub address: String,
-    /// Its zone; empty: none.
+    /// Empty if it has no zone.
     pub zone: String,
-    /// What it waits for.
+    /// Explains what the node is waiting for.
     pub waits: Option<String>,
 }
 
-/// How far a node has joined its cluster, as `GET /livez?format=json` tells everybody.
+/// The response to `GET /livez?format=json`, which needs no authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "membership", rename_all = "kebab-case")]
 pub enum Membership {
-    /// It belongs to no cluster.
+    /// The node belongs to no cluster.
     None(Applicant),
-    /// It belongs to a cluster, and has not yet read the entry that says so.
+    /// The node belongs to a cluster, but has not yet applied the entry that adds it.
     Joining,
-    /// It follows its cluster.
     Member,
 }
 
 impl NodeReport {
-    /// The part that a cluster needs to let the node join.
+    /// Returns the details that a cluster needs to add this node.
     pub fn applicant(self) -> Applicant {
         let Self { node, store, address, zone, waits, .. } = self;
         Applicant { node, store, address, zone, waits }
     }
 
-    /// The part that everybody may know.
+    /// Returns the part that may be shown without authentication.
     pub fn membership(self) -> Membership {
         match (&self.cluster, &self.state) {
             (None, _) => Membership::None(self.applicant()),
@@ -82,103 +77,101 @@ impl NodeReport {
     }
 }
 
-/// The cluster as one node sees it, as `GET /api/v1/nodes` answers it.
+/// The response to `GET /api/v1/nodes`: the cluster as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterReport {
-    /// Which node sees it so.
+    /// The node that responded.
     pub seen_from: NodeId,
-    /// The cluster; none before it is formed.
+    /// The cluster id, or `None` until the cluster has formed.
     pub cluster: Option<String>,
     /// The version of the shard map.
     pub epoch: u64,
-    /// Copies that each shard shall have.
+    /// The replication factor.
     pub copies: u32,
-    /// Its nodes, those that were removed among them.
+    /// All nodes, including removed ones.
     pub nodes: Vec<MemberReport>,
-    /// The moves under way.
+    /// The moves in progress.
     pub moves: Vec<MoveReport>,
-    /// How far an upgrade is.
     #[serde(default)]
     pub upgrade: UpgradeReport,
 }
 
-/// How far the upgrade of a cluster is. Builds that have no levels leave it out.
+/// The progress of a rolling upgrade. Builds without cluster versions omit it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
-    /// The level of the cluster: what its nodes may write and send.
+    /// The cluster version, which determines the formats that nodes may write and send.
     pub level: Level,
-    /// The newest level that the node knows which was asked.
+    /// The newest cluster version that the responding node supports.
     pub newest: Level,
-    /// What must happen before the upgrade can be finished, one node each.
+    /// One message for each node that blocks finishing the upgrade.
     pub waits: Vec<String>,
 }
 
 impl UpgradeReport {
-    /// What is to be done to finish it; `None` where there is nothing.
+    /// Describes the next step of an unfinished upgrade, or returns `None` if there is none.
     pub fn unfinished(&self) -> Option<String> {
         let Self { level, newest, waits } = self;
         let next = if waits.is_empty() {
-            "run `millpond upgrade finish`, after which no node can go back".to_owned()
+            "run `millpond upgrade finish`, after which no node can be downgraded".to_owned()
         } else {
             waits.join(", ")
         };
-        (level < newest).then(|| format!("level {level} of {newest}: {next}"))
+        (level < newest).then(|| format!("cluster version {level} of {newest}: {next}"))
     }
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
-    /// Its number.
     pub node: NodeId,
-    /// Its name, where the configuration of the node that was asked has it.
+    /// Present if the responding node's configuration lists this node.
     pub name: Option<String>,
     /// `active`, `draining` or `removed`.
     pub state: String,
-    /// Its zone; empty: none.
+    /// Empty if it has no zone.
     pub zone: String,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub address: String,
-    /// Where clients reach it, if known.
+    /// The URL for clients, if known.
     pub url: Option<String>,
-    /// Its data folder.
+    /// The id of its data directory.
     pub store: String,
-    /// Shards of which it holds a replica that votes.
+    /// The number of voting shard replicas on it.
     pub replicas: usize,
-    /// Shards of which it held one that was lost with its store and not moved yet.
+    /// The number of its replicas that were lost with its data directory and have not been moved yet.
     pub lost: usize,
-    /// Shards of which a replica is on its way to it.
+    /// The number of replicas that are moving to it.
     pub joining: usize,
-    /// Shards that it leads.
+    /// The number of shards that it leads.
     pub leads: usize,
-    /// Whether its replica of the metadata group votes; otherwise it follows.
+    /// True if it is a voter of the metadata group, false if it is a learner.
     pub votes: bool,
-    /// `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
+    /// The responding node's link to it: `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
     pub link: String,
-    /// Why it is not connected.
+    /// The reason why the link is not connected.
     pub reason: Option<String>,
-    /// Milliseconds by which its clock is ahead of those of the other nodes, less than 0 where it is behind.
+    /// Its clock skew relative to the other nodes, in milliseconds. Negative if it is behind.
     #[serde(default)]
     pub clock_ahead_ms: i64,
-    /// The empty data folder that it has come back with. It waits until that is put in the place of `store`.
+    /// The id of the empty data directory that it restarted with. The node waits until an operator replaces `store` with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_store: Option<String>,
 }
 
 impl MemberReport {
-    /// What is wrong with its clock, in words; `None` where it is about right.
+    /// Returns a warning if the node's clock skew is too large.
     pub fn clock_trouble(&self) -> Option<String> {
         let off = Duration::from_millis(self.clock_ahead_ms.unsigned_abs());
         let side = if self.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
         (off >= limits::CLOCK_TROUBLE).then(|| {
             format!(
-                "its clock is {} s {side} those of the other nodes; set it, and keep it right with NTP",
+                "its clock is {} s {side} the other nodes; correct it and keep it synchronized with NTP",
                 off.as_secs()
             )
         })
     }
 
-    /// Whether nothing is left on it that a removal would lose.
+    /// Returns true if removing the node would lose no replica.
     pub fn is_empty(&self) -> bool {
         self.replicas == 0 && self.lost == 0 && self.joining == 0 && !self.votes
     }

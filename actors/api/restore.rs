@@ -5,16 +5,14 @@ use std::collections::BTreeMap;
 use millpond::access::{TenantLimits, Token, TokenHash};
 use serde::{Deserialize, Serialize};
 
-/// The path of the route.
 pub const STEPS: &str = "/api/v1/restore/steps";
 
-/// The body of a request.
+/// The request body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StepRequest {
     /// The id of the backup.
     pub backup: String,
-    /// What to do.
     pub step: Step,
 }
 
@@ -24,13 +22,10 @@ pub struct StepRequest {
 pub enum Step {
     /// The restore begins or resumes.
     Begin,
-    /// Sets limits. If a retention is among them, the response waits until every node applies it.
+    /// Sets tenant limits. If they include a retention, the response waits until every node has applied it.
     Limits(BTreeMap<String, TenantLimits>),
     /// All records are stored.
-    End {
-        /// Their number.
-        records: u64,
-    },
+    End { records: u64 },
     /// Adds tokens.
     Tokens(Vec<RestoredToken>),
 }
@@ -38,7 +33,7 @@ pub enum Step {
 /// The response to a step.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StepReport {
-    /// Tokens that the cluster refused, by name, and why.
+    /// The reason for each token that the cluster rejected, by name.
     pub refused: BTreeMap<String, String>,
 }
 

@@ -78,17 +78,13 @@ pub struct ActorReport {
     pub children: Vec<ActorReport>,
 }
 
-/// The tree of one node among several, or why it did not show it.
+/// One item of the response to `GET /api/v1/tree?all=true`: a node's tree, or the error in fetching it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeTree {
-    /// The node's number.
     pub node: NodeId,
-    /// Its address.
     pub url: String,
-    /// Its tree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tree: Option<TreeReport>,
-    /// Why there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What a client shows to nodes, and whom it believes.
+//! A client's credentials and trusted CAs.
 
 use std::sync::Arc;
 
@@ -10,10 +10,9 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, handshake::client::Response};
 use tokio_tungstenite::{Connector, MaybeTlsStream, WebSocketStream, connect_async_tls_with_config};
 
-/// Says whose records are meant.
 const TENANT_HEADER: HeaderName = HeaderName::from_static("x-scope-orgid");
 
-/// What a client shows, and whom it believes. By default nothing, and nobody.
+/// A TLS configuration, and the headers for a token and tenants. The default has no credentials and trusts no CA.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,
@@ -30,15 +29,11 @@ impl Default for Credentials {
 }
 
 impl Credentials {
-    /// Of a client that speaks TLS so.
     pub fn new(tls: ClientConfig) -> Self {
         Self { tls: Arc::new(tls), headers: Vec::new() }
     }
 
-    /// The same with a token.
-    ///
-    /// # Errors
-    /// Where it has letters that no token has.
+    /// Adds a bearer token. Fails if it has characters that are invalid in a header.
     pub fn token(mut self, token: &str) -> Result<Self, InvalidHeaderValue> {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
         value.set_sensitive(true);
@@ -46,10 +41,7 @@ impl Credentials {
         Ok(self)
     }
 
-    /// The same for the records of some tenants, as `a|b`.
-    ///
-    /// # Errors
-    /// Where a name has letters that no tenant has.
+    /// Selects one or more tenants, written as `a|b`. Fails on characters that are invalid in a header.
     pub fn tenant(mut self, tenant: &str) -> Result<Self, InvalidHeaderValue> {
         self.headers.push((TENANT_HEADER, HeaderValue::from_str(tenant)?));
         Ok(self)
@@ -63,10 +55,7 @@ impl Credentials {
         &self.headers
     }
 
-    /// Opens a WebSocket.
-    ///
-    /// # Errors
-    /// The node is not reached, or refuses.
+    /// Opens a WebSocket with these credentials.
     pub async fn socket(&self, url: &str) -> Result<(WebSocketStream<MaybeTlsStream<TcpStream>>, Response), Error> {
         let mut request = url.into_client_request()?;
         request.headers_mut().extend(self.headers.iter().cloned());

@@ -1,10 +1,9 @@
-//! The sending side of the push API, at speed: one pooled HTTP client, the encoder of push bodies, and the rule of when a
-//! request is sent again. The commands, the demo, the benchmarks and the black-box tests all send through it.
+//! A pooled HTTP client, an encoder for Loki push bodies, and the retry policy for pushes. The CLI, the demo, the benchmarks and the
+//! black-box tests all use it.
 //!
-//! It knows the public API only. The encoder is written out by hand on purpose: it shares nothing with the decoder that
-//! it exercises.
+//! It uses only the public API. The encoder is written by hand so that it shares no code with the decoder that it tests.
 //!
-//! A push body is a snappy block of this protobuf:
+//! A push body is this protobuf message, compressed as a snappy block:
 //!
 //! ```text
 //! PushRequest { 1 streams*: { 1 labels: string, 2 entries*: {
@@ -29,63 +28,38 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::credentials::Credentials;
 
-/// The request header that names what is sent, however often it is.
 const KEY_HEADER: &str = "idempotency-key";
-/// Time to reach a node; nodes are near.
+/// Short, because nodes are expected to be on a nearby network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// First and longest wait before a request is sent again.
+/// The initial and the maximum delay before a retry.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// What can go wrong between this process and a node. Every case means "maybe": the node may have done its work.
+/// A request that got no complete response. The node may have processed it anyway.
 #[derive(Debug, Error)]
 pub enum LoadError {
-    /// The address or a header is not valid.
-    #[error("{url}: not a valid request: {source}")]
-    Request {
-        /// Where it should have gone.
-        url: String,
-        /// Why not.
-        source: hyper::http::Error,
-    },
-    /// No connection, or it broke before the answer's head.
-    #[error("{url}: no answer: {source}")]
-    Connection {
-        /// Where it went.
-        url: String,
-        /// Why not.
-        source: hyper_util::client::legacy::Error,
-    },
-    /// The connection broke within the answer.
-    #[error("{url}: the answer broke off: {source}")]
-    Body {
-        /// Where it went.
-        url: String,
-        /// Why.
-        source: hyper::Error,
-    },
-    /// No answer in time.
-    #[error("{url}: no answer within {after:?}")]
-    Deadline {
-        /// Where it went.
-        url: String,
-        /// How long it waited.
-        after: Duration,
-    },
+    /// The URL or a header is invalid.
+    #[error("{url}: invalid request: {source}")]
+    Request { url: String, source: hyper::http::Error },
+    /// The connection failed, or broke before the response headers arrived.
+    #[error("{url}: no response: {source}")]
+    Connection { url: String, source: hyper_util::client::legacy::Error },
+    /// The connection broke during the response body.
+    #[error("{url}: incomplete response: {source}")]
+    Body { url: String, source: hyper::Error },
+    #[error("{url}: no response within {after:?}")]
+    Deadline { url: String, after: Duration },
 }
 
-/// An answer, read whole.
+/// A response with its complete body.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// The status.
     pub status: StatusCode,
-    /// The headers.
     pub headers: HeaderMap,
-    /// The body.
     pub body: Bytes,
 }
 
 impl Answer {
-    /// The body as text, for people.
+    /// Returns the trimmed body as text, replacing invalid UTF-8.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
@@ -100,12 +74,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that waits at most `deadline` for each whole answer.
+    /// Creates a client without credentials. `deadline` is the timeout for each complete response.
     pub fn new(deadline: Duration) -> Self {
         Self::with(deadline, Credentials::default())
     }
 
-    /// The same with something to show.
+    /// Like [`Client::new`], but with credentials.
     pub fn with(deadline: Duration, credentials: Credentials) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
@@ -115,18 +89,11 @@ impl Client {
         Self { pool: Pool::builder(TokioExecutor::new()).build(connector), credentials, deadline }
     }
 
-    /// Sends JSON and reads the answer whole.
-    ///
-    /// # Errors
-    /// As [`Client::request`].
     pub async fn post_json(&self, url: &str, body: &Value) -> Result<Answer, LoadError> {
         self.request(Method::POST, url, &[("content-type", "application/json")], body.to_string().into()).await
     }
 
-    /// Sends one request and reads the answer whole.
-    ///
-    /// # Errors
-    /// Where there is no complete answer; a refusal is an answer.
+    /// Sends one request and reads the complete response. An error status is returned as `Ok`.
     pub async fn request(
         &self,
         method: Method,
@@ -156,20 +123,15 @@ impl Client {
         Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
     }
 
-    /// GET.
-    ///
-    /// # Errors
-    /// As [`Client::request`].
     pub async fn get(&self, url: &str) -> Result<Answer, LoadError> {
         self.request(Method::GET, url, &[], Bytes::new()).await
     }
 
-    /// Sends a push body to a node once.
+    /// Sends a push body to a node, without retries.
     pub async fn push(&self, node: &str, body: Bytes) -> Outcome {
         self.push_with(node, &[], body).await
     }
 
-    /// The same with further headers.
     async fn push_with(&self, node: &str, more: &[(&str, &str)], body: Bytes) -> Outcome {
         let url = format!("{node}/loki/api/v1/push");
         let kind = (CONTENT_TYPE.as_str(), "application/x-protobuf");
@@ -178,32 +140,26 @@ impl Client {
     }
 }
 
-/// What one attempt to store something came to.
+/// The result of one attempt to store records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Stored on a majority.
     Stored {
-        /// The shards it touched, as far as the node says.
+        /// The shards that were written, if the node reported them.
         shards: Vec<u32>,
     },
-    /// Maybe stored: the same request must be sent again, whole.
+    /// The records may or may not be stored. The same request must be sent again in full.
     Again {
-        /// What was in the way.
         reason: String,
-        /// How long the node asks to wait.
+        /// The node's `Retry-After`.
         after: Option<Duration>,
     },
-    /// Refused, or accepted in part; sending it again changes nothing.
-    Refused {
-        /// The status.
-        status: StatusCode,
-        /// What the node says.
-        text: String,
-    },
+    /// Rejected, fully or in part. A retry would change nothing.
+    Refused { status: StatusCode, text: String },
 }
 
 impl Outcome {
-    /// Judges an answer, or its absence.
+    /// Classifies a response or a transport error.
     pub fn of(answer: Result<Answer, LoadError>) -> Self {
         let answer = match answer {
             Ok(answer) => answer,
@@ -227,77 +183,59 @@ impl Outcome {
     }
 }
 
-/// Why a push was given up.
+/// A push that failed after any retries.
 #[derive(Debug, Error)]
 pub enum PushError {
-    /// A node refused it.
-    #[error("refused with {status}: {text}")]
-    Refused {
-        /// The status.
-        status: StatusCode,
-        /// What the node says.
-        text: String,
-    },
-    /// No node confirmed it in time; it may be stored.
+    #[error("rejected with {status}: {text}")]
+    Refused { status: StatusCode, text: String },
+    /// No node acknowledged the push in time. It may still have been stored.
     #[error(
-        "not confirmed by {} within {:.1} s, it may be stored or not; last: {last}",
+        "not acknowledged by {} within {:.1} s, so the records may or may not be stored; last error: {last}",
         nodes.join(", "), after.as_secs_f64()
     )]
     Unconfirmed {
-        /// The nodes that were asked.
         nodes: Vec<String>,
-        /// How long it was tried.
         after: Duration,
-        /// What the last attempt came to.
+        /// The error of the last attempt.
         last: String,
     },
 }
 
-/// A push that is on a majority.
+/// A push that is stored on a majority.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
-    /// The shards it touched, as far as the node says.
+    /// The shards that were written, if the node reported them.
     pub shards: Vec<u32>,
-    /// How often it was sent.
     pub attempts: u32,
-    /// When the attempt began that was answered.
+    /// The start of the successful attempt.
     pub attempt_began: Instant,
 }
 
-/// Sends bodies one after the other to one node, and goes on to the next node when that one fails.
+/// Sends push bodies to one node, and fails over to the next node on an error.
 #[derive(Clone, Debug)]
 pub struct Pusher {
     client: Client,
     nodes: Vec<String>,
     at: usize,
-    /// How long one body is tried.
+    /// The time for which one body is retried.
     pub patience: Duration,
     /// Whether nodes are asked to replace unusable timestamps instead of refusing their records.
     pub is_lenient: bool,
 }
 
 impl Pusher {
-    /// A pusher that begins at node `at` (modulo their number).
-    ///
-    /// # Panics
-    /// Where `nodes` is empty.
+    /// Creates a pusher that starts with node `at`, modulo the number of nodes. Panics if `nodes` is empty.
     pub fn new(client: Client, nodes: Vec<String>, at: usize, patience: Duration) -> Self {
         assert!(!nodes.is_empty(), "a pusher needs a node");
         Self { client, at: at % nodes.len(), nodes, patience, is_lenient: false }
     }
 
-    /// Sends the same bytes until a node confirms or refuses them.
-    ///
-    /// # Errors
-    /// Where a node refuses, or patience ends.
+    /// Sends the same bytes until a node acknowledges or rejects them, or until `patience` has elapsed.
     pub async fn push(&mut self, body: &Bytes) -> Result<Acknowledged, PushError> {
         self.push_as(None, body).await
     }
 
-    /// The same under a key: bytes that were stored before are stored again where the key is another.
-    ///
-    /// # Errors
-    /// As [`Pusher::push`].
+    /// Like [`Pusher::push`], but with an idempotency key. Identical bytes are stored again if their key differs.
     pub async fn push_as(&mut self, key: Option<&str>, body: &Bytes) -> Result<Acknowledged, PushError> {
         let began = Instant::now();
         let mut attempts = 0;
@@ -324,7 +262,7 @@ impl Pusher {
     }
 }
 
-/// One stream's part of a push body, encoded as it grows.
+/// One stream of a push body, encoded incrementally.
 #[derive(Clone, Debug)]
 pub struct StreamBody {
     labels: String,
@@ -335,12 +273,11 @@ pub struct StreamBody {
 }
 
 impl StreamBody {
-    /// A stream without records; `labels` as LogQL writes them: `{a="b"}`.
+    /// Creates an empty stream. `labels` uses LogQL syntax, such as `{a="b"}`.
     pub fn new(labels: impl Into<String>) -> Self {
         Self { labels: labels.into(), entries: Vec::new(), scratch: Vec::new(), records: 0, line_bytes: 0 }
     }
 
-    /// Adds a record.
     pub fn push<'a>(&mut self, timestamp: i64, line: &str, metadata: impl IntoIterator<Item = (&'a str, &'a str)>) {
         self.scratch.clear();
         let mut time = Vec::with_capacity(16);
@@ -361,23 +298,22 @@ impl StreamBody {
         self.line_bytes += line.len();
     }
 
-    /// How many records it holds.
     pub fn records(&self) -> usize {
         self.records
     }
 
-    /// Bytes of the lines alone.
+    /// Returns the size of the lines, without labels or metadata.
     pub fn line_bytes(&self) -> usize {
         self.line_bytes
     }
 
-    /// Encoded bytes so far, before compression.
+    /// Returns the encoded size before compression.
     pub fn encoded_bytes(&self) -> usize {
         self.entries.len() + self.labels.len()
     }
 }
 
-/// The compressed push body of some streams.
+/// Encodes and compresses a push body.
 pub fn encode<'a>(streams: impl IntoIterator<Item = &'a StreamBody>) -> Bytes {
     let mut request = Vec::new();
     for stream in streams {
@@ -386,7 +322,7 @@ pub fn encode<'a>(streams: impl IntoIterator<Item = &'a StreamBody>) -> Bytes {
         part.extend_from_slice(&stream.entries);
         put_bytes(&mut request, 1, &part);
     }
-    snap::raw::Encoder::new().compress_vec(&request).expect("a body is far below the 4 GiB that snappy takes").into()
+    snap::raw::Encoder::new().compress_vec(&request).expect("a body is far below snappy's limit of 4 GiB").into()
 }
 
 fn put_varint(into: &mut Vec<u8>, mut value: u64) {
@@ -446,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_decodes_as_the_published_message() {
+    fn a_body_decodes_as_a_loki_push_request() {
         let mut stream = StreamBody::new(r#"{a="b"}"#);
         stream.push(1_700_000_000_000_000_007, "first", []);
         stream.push(-1, &"x".repeat(300), [("trace", "42")]);
@@ -466,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_names_its_shards_and_an_overloaded_node_asks_to_wait() {
+    fn a_response_is_classified_as_stored_retryable_or_rejected() {
         let answer = |status: u16, name: &'static str, value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(name, value.parse().unwrap());

@@ -1,7 +1,5 @@
-//! Where the lines come from that the commands send: files and standard input, inflated where they are compressed, and a seeded
-//! generator. What the lines of a file are is `millpond::reader`'s to say.
-//!
-//! It does not know where the lines go.
+//! Sources of lines to send: files and standard input, decompressed if necessary, and a seeded generator. `millpond::reader` parses the
+//! bytes into records.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -17,38 +15,37 @@ use millpond::reader::{Entry, FileOptions, Manner, Reader, sniff};
 use millpond::record::Text;
 use millpond::time::{Moment, Zone};
 
-/// Bytes that are read at once.
+/// The size of the read buffer.
 pub const PIECE_BYTES: usize = 1 << 16;
 
 /// One line to send.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Line {
-    /// Labels the line itself brings.
+    /// Labels that were extracted from the line.
     pub labels: Vec<(String, String)>,
-    /// Nanoseconds since the Unix epoch, where the line brings it.
+    /// Nanoseconds since the Unix epoch, if the line has a timestamp.
     pub timestamp: Option<i64>,
-    /// The text.
     pub text: String,
-    /// Fields beside the text.
+    /// Structured metadata.
     pub metadata: Vec<(String, String)>,
 }
 
-/// How the bytes of an input are read.
+/// The format of an input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// What it looks like: JSON, CSV, syslog, what container runtimes write, or text.
+    /// Detect the format: JSON, CSV, syslog, container runtime logs, or text.
     #[default]
     Auto,
-    /// Every line is a record of text.
+    /// Each line is a plain text record.
     Plain,
-    /// Every record is a JSON object; anything else is refused.
+    /// Each record is a JSON object; anything else is rejected.
     Ndjson,
-    /// A table with a header, separated by commas, semicolons, tabs or bars.
+    /// A table with a header row, separated by commas, semicolons, tabs or pipes.
     Csv,
 }
 
 impl Format {
-    /// What the reader takes a record for.
+    /// Returns the record format that the reader expects.
     pub fn manner(self) -> Manner {
         match self {
             Self::Auto | Self::Csv => Manner::Any,
@@ -58,19 +55,21 @@ impl Format {
     }
 }
 
-/// This time, in nanoseconds since the Unix epoch, in the zone of this machine.
+/// Pairs `now`, in nanoseconds since the Unix epoch, with the system's time zone, or with UTC if it has none.
 pub fn local_moment(now: i64) -> Moment {
     Moment { now, zone: TimeZone::try_system().map_or(Zone::UTC, Zone::from) }
 }
 
-/// A reader with the defaults of `millpond send`.
+/// Returns a reader with the defaults of `millpond send`.
 pub fn default_reader(now: i64) -> Reader {
     Reader::of_file(Manner::Any, local_moment(now), FileOptions::default())
 }
 
 impl Line {
-    /// A normalized record as a line that a node accepts, and whether something of it was cut for that. `given` are the labels that
-    /// the caller adds. The record's own labels become fields if they lose against those, or if there is no room for them.
+    /// Converts a normalized record into a line that a node accepts, and returns true with it if the line had to be truncated.
+    ///
+    /// `given` are the labels that the caller adds. A label of the record becomes metadata if it conflicts with one of these, or exceeds
+    /// the label limits.
     pub fn of(record: RawRecord, given: &[(String, String)]) -> (Self, bool) {
         let level = record.level_field();
         let RawRecord { time, mut text, mut labels, fields: mut metadata, service, .. } = record;
@@ -104,22 +103,19 @@ impl Line {
 }
 
 impl From<Entry> for Line {
-    /// For samples: it knows nothing of the file that the record comes from.
+    /// Normalizes the record without any information about its file. Used for sample data.
     fn from(Entry { mut record, .. }: Entry) -> Self {
         Normalizer::new(Moment::utc(i64::MAX), Source { is_file: true, ..Source::default() }).normalize(&mut record);
         Self::of(record, &[]).0
     }
 }
 
-/// Opens a file, and inflates it where its first bytes say that it is compressed.
-///
-/// # Errors
-/// Where it cannot be opened, or is no text.
+/// Opens a file, and decompresses it if it starts with a known magic number. Fails if the content is not text.
 pub fn open(path: &Path) -> io::Result<Box<dyn BufRead + Send>> {
     let file = File::open(path)?;
     let is_regular = file.metadata()?.is_file();
     let mut text = inflated(file)?;
-    // Spreadsheets still offer the line ends of classic Mac OS. In a pipe, carriage returns are more likely a progress bar.
+    // Spreadsheets can still export classic Mac OS line endings. In a pipe, carriage returns are more likely a progress bar.
     let start = text.fill_buf()?;
     if is_regular && start.trim_ascii_end().contains(&b'\r') && !start.contains(&b'\n') && !start.contains(&0) {
         return Ok(Box::new(BufReader::with_capacity(PIECE_BYTES, CarriageReturns(text))));
@@ -138,10 +134,7 @@ impl<R: Read> Read for CarriageReturns<R> {
     }
 }
 
-/// Inflates an input where its first bytes say that it is compressed.
-///
-/// # Errors
-/// Where it cannot be read, or is no text.
+/// Decompresses an input if it starts with a known magic number. Fails if the content is not text.
 pub fn inflated(from: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
     let mut from = BufReader::with_capacity(PIECE_BYTES, from);
     let start = from.fill_buf()?;
@@ -160,10 +153,7 @@ pub fn inflated(from: impl Read + Send + 'static) -> io::Result<Box<dyn BufRead 
     Ok(text)
 }
 
-/// Takes what there is of an input, and waits where there is nothing yet; empty at its end.
-///
-/// # Errors
-/// Where it cannot be read.
+/// Returns the available bytes, blocking until there are some. Returns an empty buffer at the end of the input.
 pub fn piece(from: &mut dyn BufRead) -> io::Result<Bytes> {
     loop {
         match from.fill_buf() {
@@ -178,10 +168,7 @@ pub fn piece(from: &mut dyn BufRead) -> io::Result<Bytes> {
     }
 }
 
-/// Reads every line of a file, at most `bytes_max` bytes of text. What is refused is left out.
-///
-/// # Errors
-/// Where reading fails.
+/// Reads the lines of a file until they add up to `bytes_max` bytes of text. Skips invalid records.
 pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
     let (mut from, mut reader) = (open(path)?, default_reader(Timestamp::now().as_second() * 1_000_000_000));
     let (mut lines, mut bytes) = (Vec::new(), 0);
@@ -206,24 +193,22 @@ pub fn read_all(path: &Path, bytes_max: usize) -> io::Result<Vec<Line>> {
     Ok(lines)
 }
 
-/// Lines as services write them, the same for the same seed.
+/// A deterministic generator of realistic service log lines.
 #[derive(Clone, Debug)]
 pub struct Generator {
     state: u64,
 }
 
 impl Generator {
-    /// A generator; every seed has its own lines.
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// `count` lines.
     pub fn lines(&mut self, count: usize) -> Vec<Line> {
         (0..count).map(|_| self.line()).collect()
     }
 
-    /// The next draw (splitmix64).
+    /// Returns the next random number (splitmix64).
     pub fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
@@ -357,7 +342,7 @@ mod tests {
         gz.write_all(text.as_bytes()).unwrap();
         bz.write_all(text.as_bytes()).unwrap();
         let zst = zstd::encode_all(text.as_bytes(), 1).unwrap();
-        // Their names say nothing.
+        // The file names do not match the formats.
         for (name, bytes) in [("a", gz.finish().unwrap()), ("b.gz", zst), ("c.log", bz.finish().unwrap())] {
             let path = folder.path().join(name);
             std::fs::write(&path, bytes).unwrap();
@@ -369,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_lines_again() {
+    fn the_same_seed_generates_the_same_lines() {
         assert_eq!(Generator::new(7).lines(100), Generator::new(7).lines(100));
         assert_ne!(Generator::new(7).lines(100), Generator::new(8).lines(100));
     }

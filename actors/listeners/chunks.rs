@@ -1,6 +1,6 @@
-//! Holds a Fluent chunk until all of it has arrived, and reads it back in pieces. A large one waits on disk, outside the memory plan.
+//! Buffers a Fluent chunk until it is complete, then stores it in pieces. A large chunk is spooled to disk, outside the memory plan.
 //!
-//! A spool file loses its name as soon as it is open, so a crash or a broken connection leaves nothing behind. It is never synced: its
+//! A spool file is unlinked as soon as it is open, so a crash or a broken connection leaves nothing behind. It is never synced, because the
 //! sender keeps the chunk until it is acknowledged.
 
 use std::io::{self, Read};
@@ -25,7 +25,7 @@ const DIRECTORY: &str = "spool";
 /// A chunk that is being written to disk.
 pub(super) struct Spooling {
     file: Arc<dyn DiskFile>,
-    /// Its bytes so far.
+    /// The disk space reserved for the bytes written so far.
     space: Charge,
     outline: Outline,
     hash: Box<Xxh3>,
@@ -43,12 +43,12 @@ impl Spooling {
         Ok(Self { file, space: spool.space.nothing(), outline: Outline::default(), hash: Box::default() })
     }
 
-    /// Moves what has arrived of the chunk from the inbox to the disk. Returns whether the chunk is whole.
+    /// Moves the received bytes of the chunk from the inbox to disk. Returns true if the chunk is complete.
     pub(super) async fn take_from(&mut self, relay: &Relay, inbox: &mut Inbox) -> Result<bool, RequestError> {
         let (length, offset) = (self.outline.feed(inbox.bytes())?, self.space.bytes());
         relay.intake.gate.takes_records().map_err(unavailable)?;
         if !self.space.grow(length as u64) {
-            return Err(unavailable(format_args!("chunks of {} MiB are waiting", limits::SPOOL_BYTES_MAX >> 20)));
+            return Err(unavailable(format_args!("the spool is full ({} MiB)", limits::SPOOL_BYTES_MAX >> 20)));
         }
         let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
         self.hash.update(&bytes);
@@ -57,7 +57,7 @@ impl Spooling {
         Ok(self.outline.is_whole())
     }
 
-    /// Stores the whole chunk. Its disk space is freed afterwards.
+    /// Stores the complete chunk, then frees its disk space.
     pub(super) async fn store(self, relay: &Relay) -> Result<Stored, RequestError> {
         let Self { file, outline, hash, space: _space } = self;
         let source = move |range| -> Box<dyn Read + Send> { Box::new(FileRange { file: Arc::clone(&file), range }) };
@@ -79,12 +79,12 @@ impl Read for FileRange {
     }
 }
 
-/// What became of a Fluent message.
+/// The result of storing a Fluent message.
 #[derive(Debug)]
 pub(super) struct Stored {
-    /// The acknowledgement that its sender waits for.
+    /// The acknowledgement that the sender expects, if any.
     pub(super) ack: Option<Vec<u8>>,
-    /// Whether nothing is missing that its sender should send again.
+    /// False if the sender should resend the message because records were dropped.
     pub(super) is_complete: bool,
 }
 
@@ -102,7 +102,7 @@ pub(super) async fn store(relay: &Relay, message: Bytes) -> Result<Stored, Reque
     store_pieces(relay, hash, open).await
 }
 
-/// Each piece has a key of its own, so a chunk that is sent again adds only what is missing.
+/// Stores a chunk piece by piece. Each piece has its own idempotency key, so a resent chunk adds only the missing pieces.
 async fn store_pieces(
     relay: &Relay,
     hash: u128,

@@ -1,5 +1,5 @@
-//! Syslog and GELF over UDP. Datagrams are received while earlier ones are stored. Senders cannot be slowed down, so what finds no room
-//! is dropped and counted.
+//! Receives syslog and GELF over UDP, while earlier datagrams are being stored. UDP has no backpressure, so a datagram that does not fit in
+//! the queue is dropped and counted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep};
 use super::relay::{Relay, Resent};
 use crate::site::memory::Charge;
 
-/// What a message takes beside its bytes.
+/// The memory charged for each message in addition to its bytes.
 const OVERHEAD: usize = 64;
-/// Senders whose batches are stored at a time.
+/// The maximum number of senders whose batches are stored concurrently.
 const SENDERS_AT_ONCE: usize = 256;
 
-/// Messages that wait, by sender.
+/// Messages waiting to be stored, by sender.
 struct Waiting {
     messages: BTreeMap<IpAddr, Vec<Vec<u8>>>,
     charge: Charge,
@@ -37,14 +37,14 @@ impl Waiting {
             return self.messages.entry(from).or_default().push(message);
         }
         relay.intake.metrics.ingest.refused(relay.protocol(), "datagram_dropped", 1);
-        relay.complain(&"datagrams come faster than they are stored: use TCP");
+        relay.complain(&"datagrams arrive faster than they can be stored: use TCP");
     }
 
     async fn store(self, relay: &Relay) {
         let of_sender = |(from, messages): (IpAddr, Vec<Vec<u8>>)| async move {
             let relay = relay.of_host(from);
             for batch in messages.chunks(limits::STREAM_BATCH_MESSAGES) {
-                // It was counted and logged, and nobody else can be told.
+                // The relay has counted and logged any error, and it cannot be reported to the sender.
                 drop(relay.store(batch.concat().into(), batch.len(), Resent::Never).await);
             }
         };
@@ -52,7 +52,7 @@ impl Waiting {
     }
 }
 
-/// Stores what comes until `closing` ends, and then what has come by then.
+/// Stores datagrams until `closing` completes, then stores those that are still queued.
 pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Future<Output = ()>) {
     let (mut datagram, mut chunks, began) =
         (vec![0; limits::DATAGRAM_BYTES_MAX], GelfDatagrams::default(), Instant::now());

@@ -11,14 +11,13 @@ use millpond::query::QueryError;
 
 use crate::audit::Did;
 
-/// Why a request was refused before an ingester saw it.
+/// A failed request, with its HTTP status and message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestError {
-    /// The status of the answer.
     pub status: StatusCode,
-    /// Why, in words.
+    /// The message, with any tokens redacted.
     pub why: String,
-    /// After how many seconds it may be sent again, where that is known.
+    /// The delay before a retry in seconds, if known.
     pub retry_after: Option<u64>,
 }
 
@@ -31,19 +30,19 @@ impl RequestError {
         Self::new(StatusCode::BAD_REQUEST, why)
     }
 
-    /// Whether the same request may be stored when it is sent again.
+    /// Returns true if the same request may succeed when it is retried.
     pub(crate) fn may_pass(&self) -> bool {
         self.status.is_server_error()
             || matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
     }
 
-    /// Seconds that its client is asked to wait.
+    /// Returns the value for `Retry-After`, if the status calls for one.
     pub(crate) fn wait(&self) -> Option<u64> {
         let waits = matches!(self.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
         waits.then(|| self.retry_after.unwrap_or(limits::RETRY_AFTER.as_secs()))
     }
 
-    /// Adds the headers that tell its client what to do.
+    /// Adds `Retry-After` or `WWW-Authenticate` as the status requires.
     pub(crate) fn advise(&self, headers: &mut HeaderMap) {
         headers.extend(self.wait().map(|seconds| (header::RETRY_AFTER, seconds.into())));
         if self.status == StatusCode::UNAUTHORIZED {

@@ -1,4 +1,4 @@
-//! The handshake of Fluent forward: both sides prove that they know a shared key, and neither sends it.
+//! The Fluent forward handshake. Both sides prove that they know a shared key without sending it.
 
 use std::{fmt, io};
 
@@ -10,10 +10,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::stream::say;
 
-/// What a node calls itself. Fluentd refuses a server that has its own host name.
+/// The host name that a node reports. Fluentd rejects a server with the same host name as its own.
 const HOST: &str = "millpond";
 
-/// A shared key. It is never shown.
+/// A shared key. Its `Debug` output hides the value.
 #[derive(Clone)]
 pub(super) struct SharedKey(String);
 
@@ -31,23 +31,23 @@ impl SharedKey {
     pub(super) fn read(file: &str) -> io::Result<Self> {
         let key = std::fs::read_to_string(file).map_err(|error| io::Error::other(format!("{file}: {error}")))?;
         let key = Some(key.trim()).filter(|key| !key.is_empty());
-        key.map(|key| Self(key.to_owned())).ok_or_else(|| io::Error::other(format!("{file} holds no key")))
+        key.map(|key| Self(key.to_owned())).ok_or_else(|| io::Error::other(format!("{file} contains no key")))
     }
 
-    /// Greets a client, and fails where it does not know the key.
+    /// Performs the server side of the handshake. Fails if the client does not know the key.
     pub(super) async fn greet(&self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
         let mut nonce = [0; 16];
         rand::fill(&mut nonce).map_err(io::Error::other)?;
         let nonce = hex(&nonce);
         say(stream, &helo(&nonce)).await?;
-        // Byte by byte, so that nothing of what follows is taken.
+        // Read byte by byte, so that no data after the PING is consumed.
         let (mut framer, mut message) = (Framer::new(Framing::Forward), Vec::new());
         while message.len() < limits::HANDSHAKE_BYTES_MAX && framer.next(&message).map_err(io::Error::other)?.is_none()
         {
             message.push(stream.read_u8().await?);
         }
-        let ping =
-            Ping::read(&message.into()).ok_or_else(|| io::Error::other("it sent no PING: give it the shared key"))?;
+        let ping = Ping::read(&message.into())
+            .ok_or_else(|| io::Error::other("the client sent no PING: configure it with the shared key"))?;
         let proof = |host: &[u8]| {
             hex(digest::digest(&digest::SHA512, &[&ping.salt, host, nonce.as_bytes(), self.0.as_bytes()].concat())
                 .as_ref())

@@ -52,12 +52,12 @@ fn bind(listener: &TcpListener) -> io::Result<UdpSocket> {
 
 async fn answer(socket: &UdpSocket) {
     let mut replies = Replies::new(socket.local_addr().map_or(0, |address| address.port()), Instant::now());
-    // The second byte tells a longer datagram from a heartbeat.
+    // The second byte distinguishes a longer datagram from a heartbeat.
     let mut datagram = [0; 2];
     loop {
         match socket.recv_from(&mut datagram).await {
             Ok((bytes, from)) if datagram[..bytes] == HEARTBEAT && replies.allow(from, Instant::now()) => {
-                // A reply that cannot be sent is like one that is lost on the way.
+                // A failed send is equivalent to a lost datagram.
                 drop(socket.send_to(&HEARTBEAT, from).await);
             }
             Ok(_) => {}
@@ -66,7 +66,7 @@ async fn answer(socket: &UdpSocket) {
     }
 }
 
-/// Decides which senders get a reply.
+/// Rate-limits the replies to each sender.
 struct Replies {
     own_port: u16,
     since: Instant,
@@ -106,14 +106,14 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_servers_get_no_reply() {
+    fn server_ports_get_no_reply() {
         let now = Instant::now();
         let mut replies = Replies::new(OWN, now);
         assert_eq!([0, 7, OWN, 40_000].map(|port| replies.allow(from(port), now)), [false, false, false, true]);
     }
 
     #[test]
-    fn a_sender_gets_few_replies_in_a_window_and_others_are_not_affected() {
+    fn replies_are_rate_limited_per_sender() {
         let now = Instant::now();
         let mut replies = Replies::new(OWN, now);
         let allowed = (0..1_000).filter(|_| replies.allow(from(40_000), now)).count();

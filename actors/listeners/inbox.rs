@@ -1,6 +1,7 @@
-//! What has come of a stream and is not stored yet, cut into batches of whole messages.
+//! Buffers the bytes of a stream that are not stored yet, and splits them into batches of complete messages.
 //!
-//! A full batch ends where the bytes alone say. So a stream that is sent again gives the same full batches, however it arrives.
+//! The boundary of a full batch depends only on the bytes. A resent stream therefore yields the same full batches, however it is
+//! fragmented.
 
 use bytes::{Bytes, BytesMut};
 use millpond::limits;
@@ -15,20 +16,20 @@ use crate::site::memory::Charge;
 pub(super) struct Batch {
     pub(super) body: Bytes,
     pub(super) messages: usize,
-    /// Only a Fluent message is ever anything but batched.
+    /// Always `Batched`, except for some Fluent messages.
     pub(super) handling: Handling,
 }
 
-/// How much of an inbox is due.
+/// Selects the messages that [`Inbox::batch`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flush {
-    /// Full batches.
+    /// Only full batches.
     Full,
-    /// All messages that have ended, unless a line that Docker has split is incomplete.
+    /// All complete messages, unless a line that Docker has split is incomplete.
     Whole,
-    /// All of them, and a syslog message that no further line has continued during a pause.
+    /// All complete messages, and a syslog message that got no continuation line during a pause.
     Paused,
-    /// All of them, because the stream has ended.
+    /// All complete messages, because the stream has ended.
     Ended,
 }
 
@@ -37,11 +38,11 @@ pub(super) struct Inbox {
     framing: Framing,
     framer: Framer,
     buffer: BytesMut,
-    /// Whole messages at its start, and their bytes.
+    /// The number of complete messages at the start of the buffer. `whole` is their size in bytes.
     messages: usize,
     whole: usize,
     open_lines: OpenLines,
-    /// The buffer, and the batch that was taken last.
+    /// The memory reserved for the buffer and for the last batch taken.
     charge: Charge,
 }
 
@@ -51,49 +52,49 @@ impl Inbox {
         Self { framing, framer, buffer: BytesMut::new(), messages: 0, whole: 0, open_lines, charge }
     }
 
-    /// Bytes that wait.
     pub(super) fn len(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Those bytes.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Whether it holds a syslog message that a further line may still continue, or the first parts of a line from Docker.
+    /// Returns true if it holds a syslog message that may get a continuation line, or the first parts of a line that Docker has split.
     pub(super) fn awaits_continuation(&self) -> bool {
         self.framer.if_not_continued().is_some() || !self.open_lines.is_empty()
     }
 
-    /// A batch may grow to twice its size, so that it ends between two lines from Docker.
+    /// A batch may grow to twice its limit, so that it does not end within a line that Docker has split.
     fn is_full(&self) -> bool {
         let factor = if self.open_lines.is_empty() { 1 } else { 2 };
         self.whole >= factor * limits::STREAM_BATCH_BYTES || self.messages >= factor * limits::STREAM_BATCH_MESSAGES
     }
 
-    /// Whether it holds only the start of a Fluent message, and that start is too large to keep in memory.
+    /// Returns true if it holds only the start of a Fluent message, and that is too large to keep in memory.
     pub(super) fn needs_spool(&self) -> bool {
         self.whole == 0 && self.is_overflowing()
     }
 
     fn is_overflowing(&self) -> bool {
-        // A spooled message is stored in pieces. It must be one that always is, or its retry would have other parts under the same key.
+        // A spooled message is stored in pieces. Spool only messages that are always stored that way, or a retry could have different parts
+        // under the same key.
         let most = if self.has_room() { limits::SPOOL_FROM_BYTES } else { limits::STREAM_BATCH_BYTES };
         self.framing == Framing::Forward && self.buffer.len() - self.whole > most
     }
 
-    /// Stops charging for what was taken.
+    /// Releases the memory reserved for bytes that were taken.
     pub(super) fn release(&mut self) {
         self.charge.shrink_to(self.buffer.len() as u64);
     }
 
-    /// Streams leave half of the memory of requests free: storing what they hold takes room as well.
+    /// Streams leave half of the request memory free, because storing their data needs memory too.
     fn has_room(&self) -> bool {
         self.charge.account().left() >= self.charge.account().planned() / 2
     }
 
-    /// Takes more bytes once there is room. One that holds much gives up after a while, since it may be what the others wait for.
+    /// Appends bytes, waiting for free memory. An inbox that holds a lot of memory fails after a timeout, because others may be waiting for
+    /// that memory.
     pub(super) async fn feed(&mut self, piece: &[u8]) -> Result<(), ProtocolError> {
         let since = Instant::now();
         while !(self.has_room() && self.charge.grow(piece.len() as u64)) {
@@ -106,8 +107,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// The next batch that is due. Where memory is short, one that is not full is due as well.
-    /// What stands before a damaged place comes before its error.
+    /// Returns the next batch that is ready. If memory is short, a partial batch is ready too. Messages that precede corrupt data are
+    /// returned before its error.
     pub(super) fn batch(&mut self, flush: Flush) -> Result<Option<Batch>, ProtocolError> {
         self.release();
         let is_due = matches!(flush, Flush::Paused | Flush::Ended) || !self.has_room() || self.is_overflowing();
@@ -140,17 +141,17 @@ impl Inbox {
         Ok(Some(Batch { messages: self.messages, body: self.take(self.whole), handling: Handling::Batched }))
     }
 
-    /// What is left when the stream has ended.
+    /// Takes the bytes that remain when the stream has ended.
     pub(super) fn rest(&mut self) -> Option<Bytes> {
         (!self.buffer.is_empty()).then(|| self.take(self.buffer.len()))
     }
 
-    /// Removes so many bytes from its start. They stay charged until the next [`Inbox::release`] or batch.
+    /// Takes bytes from the start of the buffer. Their memory stays reserved until the next [`Inbox::release`] or batch.
     pub(super) fn take(&mut self, bytes: usize) -> Bytes {
         let taken = self.buffer.split_to(bytes).freeze();
         (self.whole, self.messages, self.framer) = (0, 0, Framer::new(self.framing));
         self.open_lines = OpenLines::default();
-        // A small rest must not hold on to a large buffer.
+        // Do not let a small remainder keep a large allocation alive.
         if self.buffer.len() <= taken.len() {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_batches_are_the_same_however_a_stream_arrives() {
+    async fn full_batches_do_not_depend_on_fragmentation() {
         let stream = format!("MESSAGE={}\n\n", "x".repeat(300)).repeat(10_000).into_bytes();
         let whole = batches(Framing::Journal, &stream, usize::MAX).await;
         assert_eq!(whole.len(), 2);
@@ -183,13 +184,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_before_a_damaged_place_are_not_lost_with_it() {
+    async fn messages_before_corrupt_data_are_returned() {
         let all = batches(Framing::Journal, b"A=good\n\nno field\n", 100).await;
         assert!(matches!(all[..], [Ok(8), Err(ProtocolError::Damaged { .. })]), "{all:?}");
     }
 
     #[tokio::test]
-    async fn the_first_parts_of_a_line_from_docker_wait_for_the_last_until_there_is_a_pause() {
+    async fn a_split_docker_line_waits_for_its_last_part_until_a_pause() {
         let mut inbox = Inbox::new(Framing::Journal, Account::new(1 << 30).charge(0).unwrap());
         let mut next = async |is_last: Option<bool>, flush| {
             let text = "x".repeat(16 << 10);
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_syslog_message_waits_for_its_further_lines_until_there_is_a_pause() {
+    async fn a_syslog_message_waits_for_continuation_lines_until_a_pause() {
         let mut inbox = Inbox::new(Framing::Syslog, Account::new(1 << 30).charge(0).unwrap());
         let mut next = async |bytes: &[u8], flush| {
             inbox.feed(bytes).await.unwrap();

@@ -14,35 +14,31 @@ use crate::metrics::Metrics;
 use crate::site::Site;
 use crate::site::memory::Charge;
 
-/// Why records are refused whose streams are beyond the tenant's bound, as it is counted and answered.
+/// The reason, in metrics and responses, for records that exceed the tenant's stream limit.
 pub(super) const TOO_MANY_STREAMS: &str = "too_many_streams";
 
-/// What came of a request.
+/// The result of an ingest request, or the error that stopped it before it reached an ingester.
 pub(super) type IngestResultRef<'l> = Result<&'l Landing, &'l RequestError>;
 
-/// What every way in needs. Cheap to clone.
+/// The ingest entry point that all listeners share. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct IngestHandler {
-    /// Admission, and the way to an ingester.
     pub gate: Gate,
-    /// The node's numbers.
     pub metrics: Arc<Metrics>,
-    /// For the keys of batches that have none.
+    /// Generates idempotency keys for batches that have none.
     pub random: Arc<dyn Random>,
-    /// Where large Fluent chunks wait.
     pub spool: Spool,
-    /// The nodes of the cluster, for clients that ask for them.
+    /// Provides the node list for clients that discover nodes.
     pub site: Arc<Site>,
 }
 
 impl IngestHandler {
-    /// That of a node.
     pub fn new(gate: Gate, site: &Site) -> Self {
         let (metrics, random) = (Arc::clone(&site.metrics), Arc::clone(&site.env.random));
         Self { gate, metrics, random, spool: Spool::new(site.env.clone()), site: Arc::new(site.clone()) }
     }
 
-    /// Refuses unread what comes of a tenant that has sent too much.
+    /// Rejects a request before its body is read if the tenant is over its rate limit.
     pub(crate) fn paced(&self, content: Content) -> Result<Content, RequestError> {
         let waits = match &content {
             Content::Sent { tenant, .. } => self.gate.waits(tenant),
@@ -56,7 +52,7 @@ impl IngestHandler {
         self.gate.admit(announced).map_err(|why| RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why))
     }
 
-    /// Counts what came of a request.
+    /// Records the metrics of a request.
     pub(crate) fn count(&self, protocol: &'static str, status: StatusCode, landing: Option<&Landing>) {
         let Some(landing) = landing else { return self.metrics.ingested(protocol, status.as_u16(), 0, 0) };
         let stored = if matches!(landing.verdict, Verdict::Stored) { landing.accepted as u64 } else { 0 };
@@ -75,7 +71,7 @@ impl IngestHandler {
     }
 }
 
-/// The landing of a request whose accepted records are stored, or why they may not be.
+/// Returns the result if its accepted records are stored, and otherwise the error for the client.
 pub(crate) fn outcome<'l>(landed: Result<&'l Landing, &RequestError>) -> Result<&'l Landing, RequestError> {
     let landing = landed.map_err(RequestError::clone)?;
     if let Verdict::Malformed(error) = &landing.verdict {
@@ -84,23 +80,23 @@ pub(crate) fn outcome<'l>(landed: Result<&'l Landing, &RequestError>) -> Result<
     failure(&landing.verdict).map_or(Ok(landing), |(status, why)| Err(RequestError::new(status, why)))
 }
 
-/// The same for protocols that know no partial success: a refused record is a 400, and the others are stored.
+/// Like [`outcome`], for protocols without partial success. Any rejected record causes a 400, although the others are stored.
 pub(super) fn all_stored(landed: IngestResultRef<'_>) -> Result<(), RequestError> {
     outcome(landed)?.refused().map_or(Ok(()), |why| Err(RequestError::new(StatusCode::BAD_REQUEST, why)))
 }
 
-/// The status that an outcome has on every endpoint; `None` where everything accepted was stored. With it, why.
+/// Returns the HTTP status and message of a failure, or `None` if all accepted records were stored.
 pub(super) fn failure(verdict: &Verdict) -> Option<(StatusCode, String)> {
     Some(match verdict {
         Verdict::Stored => return None,
         Verdict::Malformed(error) => (status_of(error), error.to_string()),
         Verdict::Conflict => {
-            (StatusCode::UNPROCESSABLE_ENTITY, "this idempotency key was used with another body".to_owned())
+            (StatusCode::UNPROCESSABLE_ENTITY, "this idempotency key was already used with a different body".to_owned())
         }
         Verdict::TooManyStreams => (StatusCode::BAD_REQUEST, crate::ingest::TOO_MANY_STREAMS.to_owned()),
         Verdict::Unavailable(why) => (StatusCode::SERVICE_UNAVAILABLE, (*why).to_owned()),
         Verdict::TimedOut => {
-            let why = "no outcome in time: the records may be stored or not; send the request again, whole";
+            let why = "timed out, so the records may or may not be stored: send the request again in full";
             (StatusCode::GATEWAY_TIMEOUT, why.to_owned())
         }
     })
@@ -111,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_outcome_has_its_status() {
+    fn each_ingest_outcome_maps_to_its_http_status() {
         let status = |verdict| failure(&verdict).map_or(0, |(status, _)| status.as_u16());
         assert_eq!(status(Verdict::Stored), 0);
         assert_eq!(status(Verdict::Malformed(ProtocolError::NoContentType)), 400);

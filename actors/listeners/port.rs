@@ -8,19 +8,17 @@ use millpond::config::{Listener, ListenerProtocol};
 use millpond::limits;
 use millpond::protocol::{Framing, TimeSettings};
 use millpond::time::Zone;
+use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 
 use super::handshake::SharedKey;
 use super::heartbeat::Heartbeats;
 use crate::clock::local_zone;
 
-/// A socket that listens for connections.
-///
-/// # Errors
-/// The system's.
+/// Binds a TCP listener.
 pub fn listen(address: SocketAddr) -> io::Result<Arc<TcpListener>> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // A node that starts again finds its port free, whoever was connected to it.
+    // Lets a restarted node bind the port while old connections are still in TIME_WAIT.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(Arc::new(socket.listen(limits::LISTEN_QUEUE)?))
@@ -33,7 +31,7 @@ pub(super) enum Socket {
     Datagrams(Framing, Arc<UdpSocket>),
 }
 
-/// A further port that is bound.
+/// A bound extra port and its settings.
 #[derive(Clone, Debug)]
 pub struct Port {
     pub(super) settings: Listener,
@@ -43,15 +41,12 @@ pub struct Port {
 }
 
 impl Port {
-    /// Binds it and reads its key.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Binds the port and reads its shared key file.
     pub fn bind(settings: &Listener) -> io::Result<Self> {
         let udp = || {
             let socket = std::net::UdpSocket::bind(settings.address)?;
             socket.set_nonblocking(true)?;
-            // The system gives at most `net.core.rmem_max`.
+            // The kernel caps this at `net.core.rmem_max`.
             sockopt::set_socket_recv_buffer_size(&socket, limits::DATAGRAMS_WAITING_BYTES)?;
             UdpSocket::from_std(socket).map(Arc::new)
         };
@@ -68,12 +63,11 @@ impl Port {
         Ok(Self { settings: settings.clone(), socket, key, heartbeats: Heartbeats::default() })
     }
 
-    /// What is spoken there.
     pub fn protocol(&self) -> &'static str {
         self.settings.protocol.name()
     }
 
-    /// Its socket and its settings, where the HTTP listener serves it.
+    /// Returns the socket and its settings if this is an HTTP port.
     pub fn http(&self) -> Option<(Arc<TcpListener>, PortSettings)> {
         let Socket::Http(socket) = &self.socket else { return None };
         Some((
@@ -83,9 +77,13 @@ impl Port {
     }
 
     pub(super) fn times(&self) -> TimeSettings {
-        // Syslog daemons write their local time, and most stand in the zone of their collector.
+        // Syslog daemons write local time, and most are in the same time zone as their collector.
         let is_syslog = matches!(self.settings.protocol, ListenerProtocol::Syslog | ListenerProtocol::SyslogUdp);
-        let named = self.settings.timezone.as_ref().map(|name| name.parse().expect("checked with the node file"));
+        let named = self
+            .settings
+            .timezone
+            .as_ref()
+            .map(|name| name.parse().expect("the time zone was validated with the node file"));
         let zone = named.unwrap_or_else(|| if is_syslog { local_zone() } else { Zone::UTC });
         TimeSettings { zone, arrival_time: self.settings.arrival_time }
     }
@@ -94,8 +92,8 @@ impl Port {
 /// The settings of an HTTP listener. A request carries them as an extension unless they are the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortSettings {
-    /// Whether it has `dedup = false`.
+    /// True if the listener sets `dedup = false`.
     pub equal_is_new: bool,
-    /// Its `timezone` and `arrival_time`.
+    /// The listener's `timezone` and `arrival_time`.
     pub times: TimeSettings,
 }

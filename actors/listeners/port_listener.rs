@@ -1,6 +1,6 @@
-//! `listeners/PROTOCOL-N`: a port for syslog, GELF, JSON lines or Fluent forward. It decides who may send there.
+//! The `listeners/PROTOCOL-N` actor, which serves a port for syslog, GELF, JSON lines or Fluent forward, and authenticates its clients.
 //!
-//! Parent: `listeners`. The socket survives its restarts, and a restart cuts no connection. Connections share their places with HTTP.
+//! Its parent is `listeners`. The socket and open connections survive a restart of the actor. Connection slots are shared with HTTP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ impl Port {
     async fn wire(&self, stream: TcpStream, tls: Option<&Tls>) -> io::Result<Wire<TcpStream>> {
         let Some(tls) = tls.filter(|tls| tls.of_clients() != TlsMode::Off) else { return Ok(Wire::Plain(stream)) };
         let (must, mut first) = (tls.of_clients() == TlsMode::Only && !self.settings.insecure, [0]);
-        // A plain client may be silent for hours, or wait for the greeting.
+        // A plaintext client may be silent for hours, or wait for the server to start the handshake.
         match (must, &self.key) {
             (true, _) => drop(timeout(limits::HEADER_TIMEOUT, stream.peek(&mut first)).await??),
             (false, Some(_)) => drop(timeout(limits::TLS_BEGINS_WITHIN, stream.peek(&mut first)).await),
@@ -42,12 +42,12 @@ impl Port {
         if first[0] == tls::FIRST_BYTE {
             return Ok(Wire::Tls(Box::new(timeout(limits::HEADER_TIMEOUT, tls.accept_stream(stream)).await??)));
         }
-        if must { Err(io::Error::other("it does not speak TLS")) } else { Ok(Wire::Plain(stream)) }
+        if must { Err(io::Error::other("the client does not use TLS")) } else { Ok(Wire::Plain(stream)) }
     }
 
-    /// Greets a client, and says whose records it sends.
+    /// Performs the handshakes, authenticates the client, and returns the connection with its tenant.
     async fn admit(&self, stream: TcpStream, around: &HttpArguments) -> io::Result<(Wire<TcpStream>, Arc<str>)> {
-        // Connections stay for weeks, and one whose machine is gone must give its place back.
+        // Connections last for weeks. TCP keepalive frees the slot of a client whose host has disappeared.
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, limits::KEEP_ALIVE)?;
         stream.set_nodelay(true)?;
@@ -59,7 +59,7 @@ impl Port {
             Identity::anybody()
         } else {
             let known = around.service.authenticate_sender(&ConnectionInfo { address: None, names: wire.names() });
-            known.ok_or_else(|| io::Error::other("it shows no client certificate with the role write"))?
+            known.ok_or_else(|| io::Error::other("the client presented no certificate with the write role"))?
         };
         let tenant = identity.sends_for(self.settings.tenant.as_deref()).map_err(io::Error::other)?.into();
         Ok((wire, tenant))
@@ -74,26 +74,26 @@ impl Port {
         match admitted {
             Ok((wire, tenant)) => {
                 relay.tenant = tenant;
-                // The relay has counted and logged why it ends early.
+                // The relay has already counted and logged any error.
                 drop(stream::serve(&relay, wire, closed(around.closing.clone())).await);
             }
             Err(why) => {
                 around.service.record_rejected_connection(self.protocol(), from.ip(), &why.to_string());
-                relay.complain(&format_args!("{} is turned away: {why}", from.ip()));
+                relay.complain(&format_args!("rejected a connection from {}: {why}", from.ip()));
             }
         }
     }
 }
 
 async fn closed(mut closing: watch::Receiver<bool>) {
-    // A sender that is gone has stopped as well.
+    // A dropped sender also means that the node is stopping.
     drop(closing.wait_for(|closing| *closing).await);
 }
 
 async fn accept(socket: Arc<TcpListener>, relay: Relay, arguments: Arc<(Port, HttpArguments)>) {
     loop {
         let accepted = arguments.1.places.accept().await;
-        // Out of descriptors, or a client that left in between: neither breaks the socket.
+        // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.
         let Ok(client) = socket.accept().await.inspect_err(|error| relay.complain(error)) else {
             sleep(limits::ACCEPT_RETRY).await;
             continue;
@@ -110,14 +110,14 @@ async fn accept(socket: Arc<TcpListener>, relay: Relay, arguments: Arc<(Port, Ht
 #[derive(Debug)]
 pub struct PortListener;
 
-/// The task that serves the socket has ended.
+/// Reports that the task serving the socket has exited.
 #[derive(Debug)]
 pub struct Ended;
 
 impl Actor for PortListener {
     type Message = Ended;
     type Arguments = (Port, HttpArguments);
-    /// Its task ends when this is dropped.
+    /// Dropping the sender stops the task.
     type State = Option<oneshot::Sender<()>>;
 
     async fn pre_start(&self, myself: &Own<Ended>, (port, around): Self::Arguments) -> Result<Self::State, ActorError> {
@@ -137,7 +137,7 @@ impl Actor for PortListener {
             Socket::Datagrams(framing, socket) => {
                 let relay = port.relay(framing, around.service.ingest_handler());
                 threads.of_senders().spawn(async move {
-                    // A node that stops waits for it as for a connection.
+                    // Holding a slot makes a stopping node wait for this task, as it does for a connection.
                     let _accepted = around.places.accept().await;
                     datagrams::serve(&relay, &socket, async { drop(ends.await) }).await;
                 })
@@ -146,14 +146,14 @@ impl Actor for PortListener {
         let myself = myself.clone();
         tokio::spawn(async move {
             drop(serving.await);
-            // A life that has ended asked for it.
+            // The cast fails if this incarnation has stopped, in which case the exit was requested.
             drop(myself.cast(Ended));
         });
         Ok(Some(lives))
     }
 
     async fn post_stop(&self, _: &Own<Ended>, lives: &mut Self::State) -> Result<(), ActorError> {
-        // The state of a stopped actor lies in the mailbox of its parent. The HTTP listener would wait for this task meanwhile.
+        // A stopped actor's state stays in its parent's mailbox for a while. Stop the task now, or the HTTP listener would wait for it.
         *lives = None;
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! Stores batches for a sender that cannot be told to send them again. The relay tries again itself, under the same key.
+//! Stores batches for senders that cannot be asked to retry. The relay retries them itself, with the same idempotency key.
 //!
-//! Nothing more is read from that sender meanwhile, so it sends no faster than a majority stores.
+//! Nothing more is read from the sender meanwhile. This backpressure limits it to the rate at which a majority stores records.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,40 +16,39 @@ use super::inbox::Inbox;
 use super::ingest_handler::{IngestHandler, outcome};
 use crate::ingest::{Content, Landing, NOT_FORMED, Retries, Verdict};
 
-/// Who sends a batch again when this node fails.
+/// Describes whether the sender resends a batch if this node fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Resent {
-    /// A Fluent sender, byte for byte. The hash covers the chunk's id. The relay gives up after a while.
+    /// A Fluent sender resends the same bytes. The hash includes the chunk id. The relay gives up after a timeout.
     Chunk { hash: u128, piece: u64 },
-    /// The client of an upload, as any other request. The relay gives up after a while.
+    /// An upload client retries like any HTTP client. The relay gives up after a timeout.
     Upload(Retries),
-    /// Nobody. Two batches with the same bytes are two, and the relay does not give up.
+    /// The sender never resends. Identical batches are not deduplicated, and the relay retries indefinitely.
     Never,
 }
 
-/// The way in for one stream. Cheap to clone.
+/// Stores the batches of one connection or port. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Relay {
     pub(super) intake: IngestHandler,
     pub(super) framing: Framing,
     pub(super) tenant: Arc<str>,
     pub(super) preset: Preset,
-    /// When the log last said what was refused; shared by all clones.
+    /// The time of the last warning, shared by all clones.
     complained: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Relay {
-    /// One for the records of a tenant.
     pub fn new(intake: IngestHandler, framing: Framing, tenant: &str, preset: Preset) -> Self {
-        // No sender on a stream can act on a rejection.
+        // A stream sender cannot react to a rejection.
         let preset = Preset { lenient: true, ..preset };
         Self { intake, framing, tenant: tenant.into(), preset, complained: Arc::default() }
     }
 
-    /// The same for a sender whose address stands for its host where a message names none.
+    /// Returns a relay that uses the sender's address as the host of messages that have none.
     pub(super) fn of_host(&self, address: std::net::IpAddr) -> Self {
         let mut relay = self.clone();
-        // Fluent has no host, and sends again from any address.
+        // Fluent messages have no host, and may be resent from another address.
         if self.framing != Framing::Forward {
             relay.preset.values.push(("host", address.to_canonical().to_string().into()));
         }
@@ -70,7 +69,7 @@ impl Relay {
         }
     }
 
-    /// Says in the log what a sender will not hear, but not for each message.
+    /// Logs a rate-limited warning about an error that cannot be reported to the sender.
     pub(super) fn complain(&self, why: &dyn fmt::Display) {
         let mut last = self.complained.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|last| last.elapsed() >= limits::REFUSED_LOG_EVERY) {
@@ -80,12 +79,12 @@ impl Relay {
                 protocol = self.protocol(),
                 from = from.as_str(),
                 why = why.to_string(),
-                "records are not stored"
+                "failed to store records"
             );
         }
     }
 
-    /// Counts and logs a message that cannot be read or received.
+    /// Counts and logs a message that could not be received or decoded.
     pub(super) fn failed(&self, refused: RequestError) -> RequestError {
         self.intake.count(self.protocol(), refused.status, None);
         self.give_up(refused, 1)
@@ -102,7 +101,7 @@ impl Relay {
         refused
     }
 
-    /// Stores so many whole messages. Records that are refused are counted and logged, and are in the landing.
+    /// Stores a batch of complete messages. Rejected records are counted, logged and listed in the result.
     pub(super) async fn store(&self, body: Bytes, messages: usize, resent: Resent) -> Result<Landing, RequestError> {
         let (is_resent, draw) = (resent != Resent::Never, || self.intake.random.draw());
         let retries = match resent {
@@ -118,10 +117,10 @@ impl Relay {
                 return landed.inspect(|landing| landing.refused().iter().for_each(|why| self.complain(why)));
             };
             self.intake.count(self.protocol(), failure.status, None);
-            // It may need more memory than there ever is.
+            // The batch may need more memory than will ever be available.
             let is_large = matches!(landed, Ok(Landing { verdict: Verdict::Malformed(ProtocolError::NoRoom), .. }));
             let gives_up = (is_resent || is_large) && since.elapsed() > limits::RELAY_PATIENCE;
-            // A node may wait outside for good. Its sender is better off at another.
+            // This node may never join a cluster, so the sender should fail over to another.
             let is_outside = matches!(landed, Ok(Landing { verdict: Verdict::Unavailable(NOT_FORMED), .. }));
             if gives_up || is_outside && is_resent || !failure.may_pass() {
                 return Err(self.give_up(failure, messages));
@@ -131,7 +130,7 @@ impl Relay {
         }
     }
 
-    /// The body itself is charged by whoever holds it.
+    /// Makes one attempt. The owner of the body has already reserved its memory.
     async fn attempt(&self, body: &Bytes, retries: &Retries) -> Result<Landing, RequestError> {
         let content = self.intake.paced(Content::Sent {
             tenant: Arc::clone(&self.tenant),

@@ -8,7 +8,7 @@ use super::error::RequestError;
 use crate::env::{Env, Lane};
 use crate::site::memory::Account;
 
-/// The disk space for the chunks of one node. Cheap to clone.
+/// A node's spool space. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Spool {
     pub(super) env: Env,
@@ -16,12 +16,11 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// A spool in the node's data directory.
     pub fn new(env: Env) -> Self {
         Self { env, space: Account::new(limits::SPOOL_BYTES_MAX) }
     }
 
-    /// Runs work that blocks or takes long.
+    /// Runs blocking or slow work on a worker thread.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,

@@ -1,4 +1,4 @@
-//! One connection of syslog, GELF, JSON lines or Fluent forward, from its first message to its end. It does not know sockets or who may send.
+//! Serves one connection of syslog, GELF, JSON lines or Fluent forward. The caller sets up the socket and authenticates the client.
 
 use futures_util::FutureExt as _;
 use millpond::limits;
@@ -13,10 +13,8 @@ use super::error::RequestError;
 use super::inbox::{Batch, Flush, Inbox};
 use super::relay::{Relay, Resent};
 
-/// Stores what comes until the sender ends or `closing` does. What was read by then is stored too.
-///
-/// # Errors
-/// Why the connection is closed before that.
+/// Stores messages until the sender disconnects or `closing` completes, including all that were read by then. Returns an error if the
+/// connection must be closed early.
 pub async fn serve(
     relay: &Relay,
     stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -25,7 +23,7 @@ pub async fn serve(
     let mut connection = Connection { relay, stream, inbox: relay.inbox(), spooling: None, acknowledges: true };
     let (mut piece, mut closing) = (vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
     loop {
-        // What is there already joins the batch. Before any wait the batch is stored.
+        // Bytes that are already available join the batch. The batch is stored before waiting for more.
         let mut read = connection.stream.read(&mut piece).now_or_never();
         connection.deliver(if read.is_none() { Flush::Whole } else { Flush::Full }).await?;
         if read.is_none() {
@@ -46,7 +44,7 @@ pub async fn serve(
                 () = sleep(limits::BODY_IDLE_TIMEOUT), if holds_much => None,
             };
         }
-        // Many senders end without the goodbye of TLS, so an error is an end like any other.
+        // Many senders disconnect without a TLS close_notify, so treat an error as the end of the stream.
         let Some(Ok(bytes @ 1..)) = read else { break };
         connection.inbox.feed(&piece[..bytes]).await.map_err(|error| relay.failed(error.into()))?;
         if bytes == piece.len() {
@@ -55,7 +53,7 @@ pub async fn serve(
     }
     connection.deliver(Flush::Ended).await?;
     if connection.spooling.is_some() {
-        return Err(relay.failed(damaged("it ends within a message")));
+        return Err(relay.failed(damaged("the stream ends within a message")));
     }
     match connection.inbox.rest() {
         Some(rest) => relay.store(rest, 1, Resent::Never).await.map(drop),
@@ -78,7 +76,7 @@ struct Connection<'r, S> {
 }
 
 impl<S: AsyncWrite + Unpin> Connection<'_, S> {
-    /// Stores all that is ready.
+    /// Stores all batches that are ready.
     async fn deliver(&mut self, flush: Flush) -> Result<(), RequestError> {
         let relay = self.relay;
         loop {
@@ -104,7 +102,7 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
     async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
         let stored = match handling {
             Handling::Batched => {
-                // A failure was counted and logged. To close the connection would lose what follows it as well.
+                // The relay has counted and logged any error. Closing the connection would also lose the messages that follow.
                 drop(self.relay.store(body, messages, Resent::Never).await);
                 return Ok(());
             }
@@ -125,10 +123,10 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
         self.acknowledges = is_complete;
         let answer =
             async { if is_complete { say(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
-        // A sender that has left sends the chunk again, so an error of the socket is none of ours.
+        // Ignore socket errors: a sender that has disconnected will resend the chunk.
         match timeout(limits::BODY_IDLE_TIMEOUT, answer).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(self.relay.failed(damaged("its sender reads no acknowledgement"))),
+            Err(_) => Err(self.relay.failed(damaged("the sender is not reading acknowledgements"))),
         }
     }
 }

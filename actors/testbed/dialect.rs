@@ -1,4 +1,4 @@
-//! The same records as each protocol writes them, for benchmarks, tests and the simulation. It shares nothing with the decoders.
+//! Encodes the same records in each ingest protocol, for benchmarks, tests and the simulation. It shares no code with the decoders.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,13 @@ use prost::encoding::{self as proto, WireType};
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The index and the tag that records are sent under.
+/// The Elasticsearch index and the Fluent tag that records are sent with.
 pub const SENT_UNDER: &str = "logs";
 const SECOND: i64 = 1_000_000_000;
 
-/// A protocol in one of its encodings.
+/// An ingest protocol and its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "the names say it")]
 pub enum Dialect {
     Loki,
     Otlp,
@@ -33,16 +32,15 @@ pub enum Dialect {
     Forward,
 }
 
-/// One record.
+/// A record to encode.
 #[derive(Clone, Debug)]
 pub struct Sample<'s> {
     /// Nanoseconds since the Unix epoch. Journald keeps whole microseconds.
     pub time: i64,
-    /// One word.
+    /// A service name without whitespace.
     pub service: &'s str,
-    /// Its text.
     pub text: &'s str,
-    /// Its fields, with plain names.
+    /// Extra fields. Their names must need no escaping.
     pub fields: Vec<(&'s str, &'s str)>,
 }
 
@@ -56,7 +54,7 @@ impl Sample<'_> {
         time.display_with_offset(Offset::UTC).to_string()
     }
 
-    /// Its fields as further members of an object.
+    /// Formats the fields as extra members of a JSON object.
     fn members(&self, prefix: &str) -> String {
         self.fields.iter().map(|(name, value)| format!(",\"{prefix}{name}\":{}", json!(value))).collect()
     }
@@ -85,7 +83,7 @@ impl Sample<'_> {
         )
     }
 
-    /// Facility `user`, severity `info`.
+    /// Encodes a syslog message with facility `user` and severity `info`.
     fn syslog(&self) -> String {
         let escaped = |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace(']', "\\]");
         let data: String = self.fields.iter().map(|(name, value)| format!(" {name}=\"{}\"", escaped(value))).collect();
@@ -112,7 +110,12 @@ impl Sample<'_> {
         let own = [("service_name", self.service), ("message", self.text)];
         let record: BTreeMap<&str, &str> = own.into_iter().chain(self.fields.iter().copied()).collect();
         let time = ((self.time / SECOND) << 32) | (self.time % SECOND);
-        [&[0x92, 0xd7, 0][..], &time.to_be_bytes(), &rmp_serde::to_vec(&record).expect("texts encode")].concat()
+        [
+            &[0x92, 0xd7, 0][..],
+            &time.to_be_bytes(),
+            &rmp_serde::to_vec(&record).expect("a map of strings is serializable"),
+        ]
+        .concat()
     }
 }
 
@@ -154,12 +157,12 @@ fn loki(of_service: &[Sample<'_>]) -> StreamBody {
 }
 
 impl Dialect {
-    /// All of them, Loki's push first.
+    /// Returns all protocols, starting with Loki's.
     pub fn all() -> &'static [Self] {
         clap::ValueEnum::value_variants()
     }
 
-    /// What its bodies are to a decoder.
+    /// Returns the body format that the decoder expects.
     pub fn kind(self) -> BodyKind {
         match self {
             Self::Loki => BodyKind::LokiProtobuf,
@@ -176,7 +179,7 @@ impl Dialect {
         }
     }
 
-    /// The path and the type of its requests; `None` where it has a port of its own.
+    /// Returns the HTTP path and content type, or `None` if the protocol has its own port.
     pub fn route(self) -> Option<(&'static str, &'static str)> {
         Some(match self {
             Self::Loki => ("/loki/api/v1/push", "application/x-protobuf"),
@@ -192,7 +195,7 @@ impl Dialect {
         })
     }
 
-    /// A body with these records. One of Fluent forward asks for an acknowledgement.
+    /// Encodes a request body. A Fluent forward message requests an acknowledgement.
     pub fn encode(self, samples: &[Sample<'_>]) -> Bytes {
         let (each, services) = (samples.iter(), samples.chunk_by(|one, other| one.service == other.service));
         match self {
@@ -213,7 +216,7 @@ impl Dialect {
                 let entries = each.map(Sample::forward).collect::<Vec<_>>().concat();
                 let options = json!({ "chunk": format!("{:x}", xxh3_128(&entries)) });
                 rmp_serde::to_vec(&(SENT_UNDER, serde_bytes::Bytes::new(&entries), options))
-                    .expect("bytes encode")
+                    .expect("bytes are serializable")
                     .into()
             }
         }

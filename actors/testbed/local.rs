@@ -1,8 +1,8 @@
-//! A cluster of real node processes on this machine: its configuration files, its processes, their signals and what they
-//! cost. The demo, the benchmarks and the black-box tests run on it.
+//! Runs a cluster of node processes on this host: writes their configuration, starts and signals them, and measures their resource usage.
+//! The demo, the benchmarks and the black-box tests use it.
 //!
-//! Processes are started from the thread that calls, and die with it (`serve --die-with-parent`), so call from a thread
-//! that lives as long as the cluster does, never from a pool of blocking work.
+//! A process exits when the thread that started it does (`serve --die-with-parent`). Start nodes from a thread that outlives the cluster,
+//! never from a blocking thread pool.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -23,82 +23,58 @@ use tokio::time::{Instant, sleep};
 use crate::testbed::observe;
 use crate::tls::{self, TlsError};
 
-/// Ticks per second in `/proc/PID/stat`; fixed by the kernel's interface on every architecture that is served.
+/// Clock ticks per second in `/proc/PID/stat`. The kernel ABI fixes this on all supported architectures.
 const CLOCK_TICKS: u64 = 100;
-/// Ports are drawn below the range that outgoing connections use, so that a killed node finds its port free again.
+/// Ports are chosen below the ephemeral range, so that a killed node's port is still free when it restarts.
 const PORTS: std::ops::Range<u16> = 12_000..32_000;
-/// Draws before the search for a free port is given up.
+/// The maximum number of random ports to try.
 const PORT_DRAWS_MAX: usize = 1_000;
-/// Bytes of a node's log that an error shows.
+/// The number of bytes of a node's server log to include in an error.
 const LOG_TAIL_BYTES: u64 = 4_096;
 
-/// What can go wrong with local processes.
+/// An error in running local node processes.
 #[derive(Debug, Error)]
 pub enum LocalError {
-    /// The machine refused something.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: String,
-        /// Why it failed.
         source: io::Error,
     },
-    /// No port is free.
     #[error("no free port found between {} and {}", PORTS.start, PORTS.end)]
     NoPort,
-    /// A node ended by itself.
-    #[error("node {node} ended with {status}; its log ends:\n{log}")]
-    Ended {
-        /// Which node.
-        node: u64,
-        /// How.
-        status: ExitStatus,
-        /// The end of its log.
-        log: String,
-    },
-    /// A node is not ready in time.
-    #[error("node {node} is not ready after {after:?}; its log ends:\n{log}")]
-    NotReady {
-        /// Which node.
-        node: u64,
-        /// How long it had.
-        after: Duration,
-        /// The end of its log.
-        log: String,
-    },
-    /// The node does not run.
-    #[error("node {node} does not run")]
-    NotRunning {
-        /// Which node.
-        node: u64,
-    },
+    /// A node exited unexpectedly.
+    #[error("node {node} exited with {status}; the end of its log:\n{log}")]
+    Ended { node: u64, status: ExitStatus, log: String },
+    #[error("node {node} is not ready after {after:?}; the end of its log:\n{log}")]
+    NotReady { node: u64, after: Duration, log: String },
+    #[error("node {node} is not running")]
+    NotRunning { node: u64 },
 }
 
 fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LocalError {
     move |source| LocalError::Io { what: what.into(), source }
 }
 
-/// What cluster to run.
+/// The specification of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The `millpond` executable.
     pub executable: PathBuf,
-    /// Where configuration, data and logs go.
+    /// The directory for configuration, data and server logs.
     pub folder: PathBuf,
-    /// How many nodes.
     pub nodes: u64,
-    /// How many shards.
     pub shards: u32,
-    /// Further lines of every node's file, as TOML; `{id}` stands for its number.
+    /// Extra TOML for every node file. `{id}` is replaced by the node id.
     pub settings: String,
-    /// Further lines of the cluster's file, as TOML.
+    /// Extra TOML for the cluster file.
     pub cluster_settings: String,
-    /// Whether nodes speak TLS alone and ask everybody who he is.
+    /// True if the nodes require TLS and authentication.
     pub secure: bool,
 }
 
 impl Plan {
-    /// Three nodes with the shards of a default cluster, as `cluster-config/three` has it.
+    /// Returns three nodes with the default number of shards, as in `cluster-config/three`.
     pub fn three(executable: PathBuf, folder: PathBuf) -> Self {
         let (settings, cluster_settings) = (String::new(), String::new());
         Self { executable, folder, nodes: 3, shards: 16, settings, cluster_settings, secure: false }
@@ -111,8 +87,7 @@ struct Ports {
     peer: u16,
 }
 
-/// The files of `cluster-config/three` with this cluster's ports and folders: `cluster.toml`, the same for all, and one
-/// `node-N.toml` each.
+/// Writes a shared `cluster.toml` and one `node-N.toml` per node, like those in `cluster-config/three`.
 fn write_configuration(plan: &Plan, ports: &[Ports]) -> Result<(), LocalError> {
     write(&plan.folder.join("cluster.toml"), &cluster_text(plan, ports))?;
     for (id, _) in (1_u64..).zip(ports) {
@@ -154,7 +129,7 @@ fn tls_text(id: u64) -> String {
     )
 }
 
-/// Makes certificates for every node of a cluster file, as operators do.
+/// Creates certificates for every node of a cluster file with `millpond certs create`.
 fn certify(plan: &Plan, cluster: &str) -> Result<(), LocalError> {
     let mut command = Command::new(&plan.executable);
     command.args(["certs", "create", "--cluster"]).arg(plan.folder.join(cluster)).stdin(Stdio::null());
@@ -163,14 +138,14 @@ fn certify(plan: &Plan, cluster: &str) -> Result<(), LocalError> {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&made.stderr).trim().to_owned();
-    Err(LocalError::Io { what: "making certificates".to_owned(), source: io::Error::other(said) })
+    Err(LocalError::Io { what: "creating certificates".to_owned(), source: io::Error::other(said) })
 }
 
 fn node_file(folder: &Path, id: u64) -> PathBuf {
     folder.join(format!("node-{id}.toml"))
 }
 
-/// The arguments that start node `id` of the configuration in `folder`.
+/// Returns the arguments that start node `id` with the configuration in `folder`.
 fn serve_arguments(folder: &Path, id: u64) -> Vec<OsString> {
     vec!["serve".into(), "--config".into(), node_file(folder, id).into(), "--die-with-parent".into()]
 }
@@ -179,21 +154,20 @@ fn data_folder(folder: &Path, id: u64) -> PathBuf {
     folder.join(format!("data-{id}"))
 }
 
-/// Ports of this process alone: the same number is held on UDP as a sign to other test processes.
-///
-/// # Errors
-/// Too few ports are free.
+/// Reserves free TCP ports. The returned sockets bind the same UDP ports, which tells other test processes that they are taken.
 pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalError> {
     let (mut ports, mut held) = (Vec::new(), Vec::new());
     let mut seed = [0; 8];
-    File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut seed)).map_err(io_error("drawing a port"))?;
+    File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut seed))
+        .map_err(io_error("choosing a random port"))?;
     let mut draw = millpond_client::input::Generator::new(u64::from_le_bytes(seed));
     for _ in 0..PORT_DRAWS_MAX {
         if ports.len() == count {
             return Ok((ports, held));
         }
         let width = u64::from(PORTS.end - PORTS.start);
-        let port = PORTS.start + u16::try_from(draw.draw() % width).expect("the range is of u16");
+        let port = PORTS.start + u16::try_from(draw.draw() % width).expect("the offset fits in a u16");
         if let (Ok(sign), Ok(_)) = (UdpSocket::bind(("127.0.0.1", port)), TcpListener::bind(("127.0.0.1", port))) {
             ports.push(port);
             held.push(sign);
@@ -202,21 +176,18 @@ pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalEr
     Err(LocalError::NoPort)
 }
 
-/// One node: a process, or the place of one.
+/// A node whose process may or may not be running.
 #[derive(Debug)]
 pub struct LocalNode {
-    /// Its number.
     pub id: u64,
-    /// Its address.
     pub url: String,
-    /// Its data folder.
+    /// The data directory.
     pub data: PathBuf,
-    /// Put before the command line, such as a wrapper that limits the disk; empty for none.
+    /// A command prefix, such as a wrapper that limits disk space. May be empty.
     pub wrapper: Vec<OsString>,
-    /// What is started.
     pub executable: PathBuf,
     arguments: Vec<OsString>,
-    /// Where its output goes.
+    /// The file that receives its stdout and stderr.
     pub log: PathBuf,
     child: Option<Child>,
 }
@@ -235,28 +206,22 @@ impl LocalNode {
         }
     }
 
-    /// Starts the process; fine if it runs.
-    ///
-    /// # Errors
-    /// Where it cannot be started.
+    /// Starts the process, unless it is already running.
     pub fn start(&mut self) -> Result<(), LocalError> {
         if self.child.is_some() {
             return Ok(());
         }
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.map_err(io_error(format!("opening {}", self.log.display())))?;
-        let errors = log.try_clone().map_err(io_error("sharing a log file"))?;
+        let errors = log.try_clone().map_err(io_error("duplicating the log file descriptor"))?;
         let mut words = self.wrapper.iter().cloned().chain([self.executable.clone().into_os_string()]);
-        let mut command = Command::new(words.next().expect("at least the executable"));
+        let mut command = Command::new(words.next().expect("the command includes the executable"));
         command.args(words).args(&self.arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
         self.child = Some(command.spawn().map_err(io_error(format!("starting {}", self.executable.display())))?);
         Ok(())
     }
 
-    /// Kills the process with SIGKILL and waits for its end; fine if it does not run.
-    ///
-    /// # Errors
-    /// Where the signal cannot be sent.
+    /// Kills the process with SIGKILL, if it is running, and waits for it to exit.
     pub fn kill(&mut self) -> Result<(), LocalError> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         child.kill().map_err(io_error(format!("killing node {}", self.id)))?;
@@ -264,19 +229,13 @@ impl LocalNode {
         Ok(())
     }
 
-    /// Asks the process to end with SIGTERM and waits until it does.
-    ///
-    /// # Errors
-    /// Where it does not run, or does not end in time.
+    /// Sends SIGTERM and waits for the process to exit. Fails if it is not running or does not exit in time.
     pub async fn terminate(&mut self, deadline: Duration) -> Result<ExitStatus, LocalError> {
         self.signal(Signal::TERM)?;
         self.exit(deadline).await
     }
 
-    /// Waits until the process ends by itself.
-    ///
-    /// # Errors
-    /// Where it does not run, or does not end in time.
+    /// Waits for the process to exit. Fails if it is not running or does not exit in time.
     pub async fn exit(&mut self, deadline: Duration) -> Result<ExitStatus, LocalError> {
         let until = Instant::now() + deadline;
         loop {
@@ -284,9 +243,9 @@ impl LocalNode {
                 return Ok(status);
             }
             if Instant::now() >= until {
-                let source = io::Error::new(io::ErrorKind::TimedOut, "it still runs");
+                let source = io::Error::new(io::ErrorKind::TimedOut, "the process is still running");
                 return Err(LocalError::Io {
-                    what: format!("waiting {deadline:?} for the end of node {}", self.id),
+                    what: format!("waiting {deadline:?} for node {} to exit", self.id),
                     source,
                 });
             }
@@ -294,31 +253,22 @@ impl LocalNode {
         }
     }
 
-    /// How the process ended, if it did by itself; `None` while it runs.
-    ///
-    /// # Errors
-    /// Where it was not started.
+    /// Returns the exit status, or `None` if the process is still running. Fails if it was not started.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>, LocalError> {
         let child = self.child.as_mut().ok_or(LocalError::NotRunning { node: self.id })?;
-        let status = child.try_wait().map_err(io_error(format!("asking for node {}", self.id)))?;
+        let status = child.try_wait().map_err(io_error(format!("checking the status of node {}", self.id)))?;
         if status.is_some() {
             self.child = None;
         }
         Ok(status)
     }
 
-    /// Freezes the process with SIGSTOP.
-    ///
-    /// # Errors
-    /// Where it does not run.
+    /// Pauses the process with SIGSTOP.
     pub fn freeze(&self) -> Result<(), LocalError> {
         self.signal(Signal::STOP)
     }
 
-    /// Lets a frozen process go on with SIGCONT.
-    ///
-    /// # Errors
-    /// Where it does not run.
+    /// Resumes the process with SIGCONT.
     pub fn thaw(&self) -> Result<(), LocalError> {
         self.signal(Signal::CONT)
     }
@@ -329,27 +279,21 @@ impl LocalNode {
             .map_err(|errno| io_error(format!("signalling node {}", self.id))(errno.into()))
     }
 
-    /// Whether the process was started and not killed.
+    /// Returns true if the process was started and has not been killed or seen to exit.
     pub fn is_running(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Processor time it used since it was started.
-    ///
-    /// # Errors
-    /// Where it does not run.
+    /// Returns the CPU time that the running process has used.
     pub fn cpu(&self) -> Result<Duration, LocalError> {
         let stat = self.proc("stat")?;
-        // The command's name stands in brackets and may hold anything; the fields begin after the last one.
+        // The command name is in parentheses and may contain any character, so the fields start after the last one.
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
         Ok(Duration::from_millis((ticks(11) + ticks(12)) * 1_000 / CLOCK_TICKS))
     }
 
-    /// Memory it holds now, and the most it ever held, in bytes.
-    ///
-    /// # Errors
-    /// Where it does not run.
+    /// Returns the current and the peak resident memory of the running process, in bytes.
     pub fn resident_bytes(&self) -> Result<(u64, u64), LocalError> {
         let status = self.proc("status")?;
         let field = |name: &str| {
@@ -365,12 +309,12 @@ impl LocalNode {
         fs::read_to_string(&path).map_err(io_error(format!("reading {path}")))
     }
 
-    /// Blocks its data folder takes on the disk, in bytes.
+    /// Returns the disk space allocated to its data directory.
     pub fn disk_bytes(&self) -> u64 {
         disk_bytes(&self.data)
     }
 
-    /// The end of its log.
+    /// Returns the end of its server log.
     pub fn log_tail(&self) -> String {
         let read = || -> io::Result<String> {
             let mut file = File::open(&self.log)?;
@@ -386,12 +330,12 @@ impl LocalNode {
 
 impl Drop for LocalNode {
     fn drop(&mut self) {
-        // A process that is gone already needs no killing, and nothing else can be done here.
+        // An error cannot be handled here, and usually means that the process has already exited.
         let _ = self.kill();
     }
 }
 
-/// Blocks that the files below `folder` take, in bytes. Files that vanish meanwhile count as nothing.
+/// Returns the disk space allocated to the files under `folder`. Files that are deleted meanwhile count as 0.
 pub fn disk_bytes(folder: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(folder) else { return 0 };
     let of = |entry: fs::DirEntry| match entry.metadata() {
@@ -402,10 +346,10 @@ pub fn disk_bytes(folder: &Path) -> u64 {
     entries.flatten().map(of).sum()
 }
 
-/// Several nodes of one cluster. Dropping it kills them.
+/// The nodes of a local cluster. Dropping it kills them.
 #[derive(Debug)]
 pub struct LocalCluster {
-    /// The nodes, in order of their numbers from 1.
+    /// Ordered by node id, starting at 1.
     pub nodes: Vec<LocalNode>,
     plan: Plan,
     ports: Vec<Ports>,
@@ -413,13 +357,10 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Writes the configuration; no node is started.
-    ///
-    /// # Errors
-    /// Where files cannot be written or ports are not free.
+    /// Reserves ports and writes the configuration, without starting any node.
     pub fn prepare(plan: &Plan) -> Result<Self, LocalError> {
-        fs::create_dir_all(&plan.folder).map_err(io_error(format!("making {}", plan.folder.display())))?;
-        let count = usize::try_from(plan.nodes).expect("a few nodes");
+        fs::create_dir_all(&plan.folder).map_err(io_error(format!("creating {}", plan.folder.display())))?;
+        let count = usize::try_from(plan.nodes).expect("the node count fits in a usize");
         let (numbers, held) = reserve_ports(2 * count)?;
         let ports: Vec<Ports> = numbers.chunks(2).map(|pair| Ports { http: pair[0], peer: pair[1] }).collect();
         write_configuration(plan, &ports)?;
@@ -430,11 +371,8 @@ impl LocalCluster {
         Ok(Self { nodes, plan: plan.clone(), ports, held })
     }
 
-    /// Writes the configuration of one more node, which knows all others and is known to none; it is not started, and
-    /// belongs to no cluster. Its number.
-    ///
-    /// # Errors
-    /// As [`LocalCluster::prepare`].
+    /// Writes the configuration for one more node and returns its id. The node is not started or added to the cluster. Its cluster file
+    /// lists the other nodes, but theirs do not list it.
     pub fn add_node(&mut self) -> Result<u64, LocalError> {
         let (numbers, held) = reserve_ports(2)?;
         self.held.extend(held);
@@ -450,20 +388,14 @@ impl LocalCluster {
         Ok(id)
     }
 
-    /// Writes other settings into the files of the nodes that the plan has; each goes by them from its next start on.
-    ///
-    /// # Errors
-    /// Where a file cannot be written.
+    /// Rewrites the original nodes' files with new settings, which take effect when a node restarts.
     pub fn set_settings(&mut self, settings: &str) -> Result<(), LocalError> {
         settings.clone_into(&mut self.plan.settings);
         (1..=self.plan.nodes)
             .try_for_each(|id| write(&node_file(&self.plan.folder, id), &node_text(&self.plan, id, "cluster.toml")))
     }
 
-    /// What an admin of the cluster shows, and whom he believes. Where there are no certificates, nothing.
-    ///
-    /// # Errors
-    /// Where a certificate cannot be read.
+    /// Returns the admin certificate and the cluster's CA, or empty credentials if the cluster has no certificates.
     pub fn credentials(&self) -> Result<Credentials, TlsError> {
         let file = |name: &str| self.plan.folder.join("tls").join(name);
         let (certificate, key) = (file("admin.pem"), file("admin.key"));
@@ -473,30 +405,21 @@ impl LocalCluster {
         tls::client_config(Some(&file("authority.pem")), Some((&certificate, &key))).map(Credentials::new)
     }
 
-    /// The same with a token instead of the certificate.
-    ///
-    /// # Errors
-    /// Where the certificate of the authority cannot be read.
+    /// Returns credentials with a token and the cluster's CA.
     pub fn credentials_of(&self, token: &str) -> Result<Credentials, TlsError> {
         let authority = self.plan.folder.join("tls/authority.pem");
         let credentials = Credentials::new(tls::client_config(Some(&authority), None)?);
-        Ok(credentials.token(token).expect("tokens are letters and digits"))
+        Ok(credentials.token(token).expect("a token is a valid header value"))
     }
 
-    /// Starts every node and waits until all serve.
-    ///
-    /// # Errors
-    /// Where one cannot be started, ends, or is not ready in time.
+    /// Prepares a cluster, starts every node, and waits until all are ready.
     pub async fn start(plan: &Plan, client: &Client, deadline: Duration) -> Result<Self, LocalError> {
         let mut cluster = Self::prepare(plan)?;
         cluster.start_all(client, deadline).await?;
         Ok(cluster)
     }
 
-    /// Starts the nodes that do not run and waits until all serve.
-    ///
-    /// # Errors
-    /// As [`LocalCluster::start`].
+    /// Starts the nodes that are not running, and waits until all are ready.
     pub async fn start_all(&mut self, client: &Client, deadline: Duration) -> Result<(), LocalError> {
         for node in &mut self.nodes {
             node.start()?;
@@ -507,32 +430,22 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// The addresses of all nodes.
     pub fn urls(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.url.clone()).collect()
     }
 
-    /// A node by its number.
-    ///
-    /// # Panics
-    /// Where there is none.
+    /// Returns the node with this id. Panics if there is none.
     pub fn node(&mut self, id: u64) -> &mut LocalNode {
-        self.nodes.iter_mut().find(|node| node.id == id).expect("a node of this cluster")
+        self.nodes.iter_mut().find(|node| node.id == id).expect("the cluster has this node")
     }
 
-    /// Processor time of all running nodes.
-    ///
-    /// # Errors
-    /// Where one does not run.
+    /// Returns the total CPU time of all nodes. Fails if one is not running.
     pub fn cpu(&self) -> Result<Duration, LocalError> {
         self.nodes.iter().map(LocalNode::cpu).sum()
     }
 }
 
-/// Waits until a started node serves.
-///
-/// # Errors
-/// Where it ends, or is not ready in time.
+/// Waits until a started node is ready. Fails if it exits or is not ready in time.
 pub async fn wait_ready(node: &mut LocalNode, client: &Client, deadline: Duration) -> Result<(), LocalError> {
     let until = Instant::now() + deadline;
     while !observe::is_ready(client, &node.url).await {
@@ -552,7 +465,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prepared_cluster_has_its_files_and_ports_of_its_own() {
+    fn a_prepared_cluster_has_config_files_and_unique_ports() {
         let folder = tempfile::tempdir().unwrap();
         let plan = Plan::three("millpond".into(), folder.path().to_owned());
         let one = LocalCluster::prepare(&plan).unwrap();
@@ -566,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn one_more_node_knows_the_others_and_leaves_their_files_as_they_are() {
+    fn an_added_node_lists_the_others_and_does_not_change_their_files() {
         let folder = tempfile::tempdir().unwrap();
         let plan = Plan::three("millpond".into(), folder.path().to_owned());
         let mut cluster = LocalCluster::prepare(&plan).unwrap();
@@ -579,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_given_other_settings_for_their_next_start() {
+    fn set_settings_rewrites_the_node_files() {
         let folder = tempfile::tempdir().unwrap();
         let plan = Plan {
             settings: "[limits]\nhead_bytes_max = \"1 MiB\"\n".to_owned(),
@@ -610,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_bytes_of_a_folder_count_files_below_it() {
+    fn disk_bytes_includes_subdirectories() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("below")).unwrap();
         fs::write(folder.path().join("below/file"), vec![7; 100_000]).unwrap();

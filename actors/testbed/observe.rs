@@ -1,7 +1,5 @@
-//! The reading side of the native API: which shards there are, who leads them, and their records by offset. The demo, the
-//! benchmarks and the black-box tests judge a cluster by it.
-//!
-//! It does not know what the records should be.
+//! Reads a cluster's shards, their leaders and their records through the native API. The demo, the benchmarks and the black-box tests use
+//! it to check a cluster.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,87 +10,66 @@ use millpond_client::http::{Client, LoadError};
 use serde::Deserialize;
 use thiserror::Error;
 
-/// Records that one page asks for. A node reads whole blocks for a page, so that many small pages cost it dearly.
+/// The page size in records. A node reads whole blocks for each page, so small pages are expensive.
 pub const PAGE_RECORDS: u64 = 20_000;
 
-/// What can go wrong when a cluster is looked at.
+/// An error in reading a cluster's state.
 #[derive(Debug, Error)]
 pub enum ObserveError {
-    /// No answer.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// An answer that is not a success.
+    /// The response has an error status.
     #[error("{url}: {status}: {text}")]
-    Status {
-        /// What was asked.
-        url: String,
-        /// The status.
-        status: StatusCode,
-        /// What the node says.
-        text: String,
-    },
-    /// An answer that is not what the API promises.
-    #[error("{url}: not the answer expected: {source}")]
-    Decode {
-        /// What was asked.
-        url: String,
-        /// Why not.
-        source: serde_json::Error,
-    },
+    Status { url: String, status: StatusCode, text: String },
+    /// The response body has an unexpected format.
+    #[error("{url}: unexpected response: {source}")]
+    Decode { url: String, source: serde_json::Error },
 }
 
-/// One replica as a node sees it.
+/// A replica in the response to `GET /api/v1/shards`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ReplicaView {
-    /// The node it lives on.
     pub node: u64,
     /// `leader`, `follower`, `learner`, `down`.
     #[serde(default)]
     pub role: String,
 }
 
-/// One shard as a node sees it.
+/// A shard in the response to `GET /api/v1/shards`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct ShardView {
-    /// Its number.
     pub shard: u32,
-    /// Where it lives.
     #[serde(default)]
     pub replicas: Vec<ReplicaView>,
-    /// The node that leads it, if one does.
+    /// The leader's node, if known.
     pub leader: Option<u64>,
-    /// That node's address.
     #[serde(default)]
     pub leader_url: Option<String>,
-    /// The offset that the next record gets, on the node asked.
+    /// The next offset of the replica on the responding node.
     #[serde(default)]
     pub next_offset: u64,
 }
 
-/// One record as it is read back; it borrows from its page.
+/// A record that was read by offset. It borrows from its page.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RecordView<'a> {
-    /// Its position in the shard.
     pub offset: u64,
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// The labels of its stream.
     #[serde(borrow)]
     pub labels: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
-    /// The line.
     #[serde(borrow)]
     pub line: Cow<'a, str>,
-    /// Fields beside the line.
     #[serde(borrow, default)]
     pub metadata: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
 }
 
-/// Whose copy is read.
+/// The replica to read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The leader's, wherever it is.
+    /// The leader, on whichever node it is.
     Leader,
-    /// That of the node asked.
+    /// The replica on the node that receives the request.
     Local,
 }
 
@@ -113,10 +90,7 @@ async fn get(client: &Client, url: &str) -> Result<Bytes, ObserveError> {
     Ok(answer.body)
 }
 
-/// The shards, sorted by number, as `node` sees them.
-///
-/// # Errors
-/// Where the node does not answer as it should.
+/// Returns the shards as `node` sees them, sorted by number.
 pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, ObserveError> {
     let url = format!("{node}/api/v1/shards");
     let body = get(client, &url).await?;
@@ -126,16 +100,12 @@ pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, Obser
     Ok(shards)
 }
 
-/// Whether the node serves its shards.
+/// Returns true if the node's `/ready` succeeds.
 pub async fn is_ready(client: &Client, node: &str) -> bool {
     client.get(&format!("{node}/ready")).await.is_ok_and(|answer| answer.status.is_success())
 }
 
-/// Reads every record of a shard from `from` on, page by page and in order of offset, and hands each to `see`. Returns the
-/// offset after the last.
-///
-/// # Errors
-/// Where the node does not answer as it should.
+/// Reads a shard from offset `from` to its end, and passes each record to `see` in offset order. Returns the offset after the last record.
 pub async fn read_shard(
     client: &Client,
     node: &str,
@@ -167,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_read_with_and_without_escapes() {
+    fn a_record_is_decoded_with_and_without_escapes() {
         let text = r#"{"offset":4,"timestamp":7,"labels":{"a":"b"},"line":"say \"x\"","metadata":{"n":"1"}}"#;
         let record: RecordView<'_> = serde_json::from_str(text).unwrap();
         assert_eq!((record.offset, record.timestamp, &*record.line), (4, 7, r#"say "x""#));
@@ -176,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_leader_is_shown_so() {
+    fn a_shard_without_a_leader_is_decoded() {
         let view: ShardView = serde_json::from_str(r#"{"shard":3,"leader":null}"#).unwrap();
         assert_eq!((view.shard, view.leader, view.next_offset), (3, None, 0));
     }

@@ -1,6 +1,6 @@
-//! Sends a body of any protocol to a node of a cluster on this machine.
+//! Sends a body in any protocol to a node of a local cluster.
 //!
-//! Further listeners have the port of the first node, which is reserved, on other addresses of the loopback range.
+//! Extra listeners reuse the first node's reserved port number on other loopback addresses.
 
 use std::io;
 
@@ -16,32 +16,29 @@ use tokio::net::TcpStream;
 use super::dialect::Dialect;
 use super::local::LocalCluster;
 
-/// Where the nodes of a cluster take records.
+/// The ingest addresses of a local cluster's nodes.
 #[derive(Clone, Debug)]
 pub struct Ports {
     urls: Vec<String>,
 }
 
 impl Ports {
-    /// Those of a cluster.
     pub fn of(cluster: &LocalCluster) -> Self {
         Self { urls: cluster.urls() }
     }
 
-    /// Where a node listens for a protocol.
+    /// Returns the address at which a node listens for a protocol.
     pub fn address(&self, protocol: ListenerProtocol, node: impl std::fmt::Display) -> String {
         format!("127.0.{}.{node}:{}", protocol as u8 + 1, self.urls[0].rsplit(':').next().unwrap_or_default())
     }
 
-    /// The table of a node file that has each node listen there.
+    /// Returns the `[[listeners]]` table that makes each node listen at [`Self::address`].
     pub fn listener(&self, protocol: ListenerProtocol) -> String {
         format!("[[listeners]]\nprotocol = \"{}\"\naddress = \"{}\"\n", protocol.name(), self.address(protocol, "{id}"))
     }
 
-    /// Sends a body to a node, from 1, and waits until it is stored. Syslog has no answer: the node closes the connection then.
-    ///
-    /// # Errors
-    /// Why it may not be stored.
+    /// Sends a body to a node, numbered from 1, and waits until it is stored. Syslog has no acknowledgement, so this waits for the node to
+    /// close the connection.
     pub async fn send(&self, client: &Client, dialect: Dialect, node: usize, body: Bytes) -> io::Result<()> {
         let refused = |what: String| Err(io::Error::other(format!("{dialect:?}: {what}")));
         let Some((path, media)) = dialect.route() else {
@@ -67,10 +64,7 @@ impl Ports {
     }
 }
 
-/// Sends bytes over a connection of their own, and gives all that comes back until the node closes it.
-///
-/// # Errors
-/// The system's.
+/// Sends bytes on a new connection, and returns everything that is received until the node closes it.
 pub async fn exchange(address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let (mut stream, mut answer) = (TcpStream::connect(address).await?, Vec::new());
     stream.write_all(bytes).await?;
@@ -79,7 +73,7 @@ pub async fn exchange(address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
     Ok(answer)
 }
 
-/// One call of gRPC, over HTTP/2 without TLS.
+/// Makes one gRPC call over HTTP/2 without TLS.
 async fn call(request: Request<Full<Bytes>>) -> io::Result<()> {
     let stream = TcpStream::connect(request.uri().authority().map_or("", |host| host.as_str())).await?;
     stream.set_nodelay(true)?;

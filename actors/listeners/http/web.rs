@@ -1,4 +1,4 @@
-//! The web page: the files that `actors/web` builds, from the binary. They hold no data, so everybody may have them.
+//! Serves the web page, which is built from `actors/web` and embedded in the binary. The files contain no data, so they are public.
 
 use std::future::ready;
 
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::listeners::http::ingest::elasticsearch;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 
-/// The page runs its own script alone, talks to its own node alone, and cannot turn text into markup.
+/// The content security policy: the page may run only its own script, may connect only to its own node, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
 base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -30,10 +30,10 @@ pub fn routes() -> Routes {
     routes.build()
 }
 
-/// Clients of Elasticsearch ask here whom they are talking to.
+/// Serves the web page to browsers, and the version document to Elasticsearch clients.
 async fn root((): (), request: Request) -> Response {
     let asked = request.headers();
-    // Java asks for `text/html` too where it is told nothing, but not for XHTML.
+    // Java's default `Accept` header includes `text/html`, but not XHTML.
     let accepted = asked.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let response = if accepted == "text/html" || accepted.contains("application/xhtml+xml") {
         answer(asked, "text/html; charset=utf-8", include_bytes!("../../web/dist/index.html"))
@@ -43,9 +43,9 @@ async fn root((): (), request: Request) -> Response {
     ([(header::VARY, "accept")], response).into_response()
 }
 
-/// A browser asks each time whether its copy is still good, so an upgrade shows with the next reload.
+/// Responds with a file. Browsers revalidate it on every load, so an upgrade takes effect on the next reload.
 fn answer(asked: &HeaderMap, media: &str, bytes: &'static [u8]) -> Response {
-    // Weak, since the same file is sent compressed and plain.
+    // A weak ETag, because the same file is sent both compressed and uncompressed.
     let tag = format!("W/\"{:016x}\"", xxh3_64(bytes));
     let headers = [
         (header::CONTENT_TYPE, media),

@@ -1,6 +1,6 @@
-//! A WebSocket over which a node sends and the other side reads. It does not know what is sent.
+//! Streams messages from the node to a client over a WebSocket.
 //!
-//! A reader is cut off who takes too long for a frame, says nothing between two pings, or whose token is no longer good.
+//! The socket is closed if the client is too slow to accept a frame, sends nothing between two pings, or its token is no longer valid.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,13 +21,15 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::credentials::Credentials;
 
-/// The subprotocol that a node chooses where it is offered.
+/// The subprotocol that the node selects if the client offers it.
 const PROTOCOL: &str = "millpond";
-/// Headers that may come as subprotocols.
+/// The headers that a client may encode as subprotocols.
 const PACKED: [&str; 3] = ["authorization", "x-scope-orgid", "x-loki-response-encoding-flags"];
 
-/// Takes headers that are offered as subprotocols, `NAME.BASE64URL`. A page cannot give a WebSocket headers, and a token in the address
-/// would stand in the logs of proxies. A header that is there stays: a proxy may have set it.
+/// Decodes headers that are sent as subprotocols of the form `NAME.BASE64URL`.
+///
+/// A browser cannot set headers on a WebSocket, and a token in the URL would appear in proxy logs. An existing header is not replaced,
+/// because a proxy may have set it.
 pub(super) fn unpack_headers(headers: &mut HeaderMap) {
     let Some(offered) = headers.get(header::SEC_WEBSOCKET_PROTOCOL).cloned() else { return };
     for (name, value) in offered.to_str().unwrap_or_default().split(',').filter_map(|one| one.trim().split_once('.')) {
@@ -38,25 +40,25 @@ pub(super) fn unpack_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// A request for a WebSocket that is not answered yet.
+/// A WebSocket upgrade request that has not been accepted yet.
 pub(super) struct PendingWebSocket {
     upgrade: WebSocketUpgrade,
     pass: Credentials,
 }
 
 impl PendingWebSocket {
-    /// Refuses a request that is none; `what` names the route for it.
+    /// Fails if the request is not a WebSocket upgrade. `what` names the route in the error.
     pub(super) async fn of(request: &mut Request, what: &str) -> Result<Self, RequestError> {
         let pass = request.extensions_mut().remove::<Credentials>().ok_or(AccessError::Nobody)?;
         let upgrade = request.extract_parts::<WebSocketUpgrade>().await;
-        let upgrade =
-            upgrade.map_err(|error| RequestError::new(error.status(), format!("{what} is a WebSocket: {error}")))?;
+        let upgrade = upgrade
+            .map_err(|error| RequestError::new(error.status(), format!("{what} requires a WebSocket: {error}")))?;
         let most = limits::SOCKET_MESSAGE_BYTES_MAX;
         let upgrade = upgrade.protocols([PROTOCOL]).read_buffer_size(most).max_frame_size(most).max_message_size(most);
         Ok(Self { upgrade, pass })
     }
 
-    /// Opens the socket and sends frames. An error closes it with that reason. `held` is kept until then.
+    /// Accepts the upgrade and sends `frames`. An error closes the socket with that reason. `held` is dropped when the socket closes.
     pub(super) fn send(
         self,
         frames: BoxStream<'static, Result<Message, String>>,
@@ -71,7 +73,7 @@ impl PendingWebSocket {
     }
 }
 
-/// Sends frames until one side ends it.
+/// Sends frames and pings until either side closes the socket.
 async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<Message, String>> + Unpin) {
     let mut pings = interval_at(Instant::now() + limits::TAIL_PING, limits::TAIL_PING);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -80,7 +82,7 @@ async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<
         let message = tokio::select! {
             biased;
             came = socket.next() => match came {
-                // What a reader says does not matter, only that it is there.
+                // Any message proves that the client is alive.
                 Some(Ok(_)) => {
                     is_there = true;
                     continue;
@@ -89,7 +91,7 @@ async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<
             },
             _ = pings.tick() => {
                 if !std::mem::take(&mut is_there) {
-                    return close(socket, close_code::POLICY, "the reader answered no ping").await;
+                    return close(socket, close_code::POLICY, "the client did not respond to a ping").await;
                 }
                 Message::Ping(bytes::Bytes::new())
             }
@@ -101,17 +103,17 @@ async fn follow<S: Socket>(mut socket: S, mut frames: impl Stream<Item = Result<
         match timeout(limits::TAIL_SLOW_AFTER, socket.send(message)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
-            Err(_) => return close(socket, close_code::POLICY, "the reader was too slow").await,
+            Err(_) => return close(socket, close_code::POLICY, "the client was too slow").await,
         }
     }
 }
 
-/// A WebSocket, or what stands for one in a test.
+/// A WebSocket, or a mock in tests.
 trait Socket: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin {}
 
 impl<S: Stream<Item = Result<Message, axum::Error>> + Sink<Message, Error = axum::Error> + Unpin> Socket for S {}
 
-/// A close frame holds 123 bytes of reason.
+/// The maximum length of the reason in a close frame.
 const REASON_BYTES_MAX: usize = 123;
 
 async fn close(mut socket: impl Socket, code: u16, why: &str) {
@@ -120,7 +122,7 @@ async fn close(mut socket: impl Socket, code: u16, why: &str) {
         end -= 1;
     }
     let frame = CloseFrame { code, reason: why[..end].into() };
-    // Best effort: who is too slow for a frame may be too slow for this one.
+    // Best effort: a slow client may not accept this frame either.
     let _ = timeout(Duration::from_secs(1), socket.send(Message::Close(Some(frame)))).await;
 }
 
@@ -131,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// A reader that answers pings, or does not.
+    /// A mock client that replies to pings if `answers` is true.
     #[derive(Debug, Default)]
     struct Reader {
         answers: bool,
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn only_named_headers_come_as_subprotocols_and_none_is_replaced() {
+    fn only_listed_headers_are_decoded_from_subprotocols_and_none_is_replaced() {
         let offered =
             "millpond, authorization.QmVhcmVyIHg, x-scope-orgid.Yg, origin.Yg, x-loki-response-encoding-flags.!";
         let mut headers = HeaderMap::from_iter([(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(offered))]);
@@ -186,11 +188,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_answers_no_ping_is_cut_off_and_who_does_stays() {
+    async fn a_client_is_disconnected_only_if_it_ignores_pings() {
         let (mut gone, mut there) = (Reader::default(), Reader { answers: true, ..Reader::default() });
-        timeout(3 * limits::TAIL_PING, follow(&mut gone, stream::pending())).await.expect("it is closed");
+        timeout(3 * limits::TAIL_PING, follow(&mut gone, stream::pending())).await.expect("the socket closes");
         assert!(matches!(gone.heard[..], [Message::Ping(_), Message::Close(Some(_))]), "{:?}", gone.heard);
-        timeout(100 * limits::TAIL_PING, follow(&mut there, stream::pending())).await.expect_err("it stays open");
+        timeout(100 * limits::TAIL_PING, follow(&mut there, stream::pending()))
+            .await
+            .expect_err("the socket stays open");
         assert!(there.heard.len() >= 99, "{}", there.heard.len());
     }
 }

@@ -1,6 +1,6 @@
-//! `/api/v1/tokens`, `/api/v1/tenants` and `/api/v1/whoami`: who may do what, and how much.
+//! `/api/v1/tokens`, `/api/v1/tenants` and `/api/v1/whoami`: manages tokens and tenant limits.
 //!
-//! A token is shown once, in the answer to the request that makes it. The cluster keeps its hash.
+//! A token's secret appears only in the response that creates it. The cluster stores its hash.
 
 use std::collections::BTreeMap;
 
@@ -60,12 +60,12 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
     let sees = request.roles.contains(&Role::Read);
     if request.select.is_some() && (matchers.is_empty() || !sees || request.roles.contains(&Role::Admin)) {
         return Err(RequestError::bad_request(
-            "`select` narrows what a token with the role read sees, and an admin sees everything",
+            "`select` needs a non-empty selector and the read role, and cannot be combined with the admin role",
         ));
     }
     if matchers.iter().any(|matcher| matcher.name == TENANT_LABEL) {
         return Err(RequestError::bad_request(
-            "`select` sees only stored labels, not `__tenant_id__`: name the token's tenants instead",
+            "`select` matches only stored labels, not `__tenant_id__`: set the token's tenants instead",
         ));
     }
     let life = request.expires_in.map(|seconds| i64::try_from(u128::from(seconds) * 1_000_000_000).unwrap_or(i64::MAX));
@@ -73,9 +73,9 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
     Ok(Token { name: request.name, grant, created: now, expires: life.map(|life| now.saturating_add(life)) })
 }
 
-/// Has a command carried out, if the identity may propose it.
+/// Proposes a command if the identity is authorized for it.
 async fn carry_as(site: &Site, identity: &Identity, command: Command) -> Result<Response, RequestError> {
-    // What a restricted admin may do depends on the tokens and limits that exist, so it is not judged by an old state.
+    // A restricted admin's permissions depend on the existing tokens and limits, so do not authorize against stale state.
     if identity.grant.is_restricted() {
         timeout(limits::CATCH_UP_WAIT, site.board.catch_up()).await.map_err(|_| AccessError::Stale)?;
     }

@@ -1,5 +1,6 @@
-//! `GET /api/v1/backup`: what this node knows of backups. `POST /api/v1/backup`: make one; 202 with its id as soon as it
-//! began, 409 while another is being made here. What comes of it is seen in the report.
+//! `GET /api/v1/backup` returns this node's backup status, including the result of the last backup.
+//!
+//! `POST /api/v1/backup` starts a backup. It responds with 202 and the backup's id, or with 409 if one is already running on this node.
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, FromRequest as _, Request};

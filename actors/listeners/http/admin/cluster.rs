@@ -1,10 +1,13 @@
-//! Routes that change the cluster: nodes come, drain, leave and get other stores; replicas and leaders move, one by one or
-//! as the plan would have it.
+//! Routes that change the cluster: they add, drain, remove and replace nodes, and move replicas and leaders.
 //!
-//! Every one is a POST whose body, where it has one, is JSON; any node takes it. The answer is JSON once the change is
-//! agreed on, else text that says why not: 400 the request makes no sense, 404 there is no such node or shard, 409 it is
-//! refused as things are, 503 nothing was changed and it may work later, 504 it may or may not be carried out. To carry
-//! it out is the work of the cluster afterwards.
+//! All are POST requests with an optional JSON body, and any node accepts them. The response is JSON once the change is committed; the
+//! cluster carries it out afterwards. Errors are plain text:
+//!
+//! - 400: the request is invalid.
+//! - 404: the node or shard does not exist.
+//! - 409: the change is not allowed in the current state.
+//! - 503: nothing was changed, and a retry may succeed.
+//! - 504: the change may or may not have been committed.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -107,7 +110,7 @@ async fn add(site: Site, request: Request) -> Result<Response, RequestError> {
     carry(&site, command, &[]).await
 }
 
-/// Drain, undrain, remove, replace.
+/// Drains, undrains, removes or replaces a node.
 async fn change(site: Site, request: Request) -> Result<Response, RequestError> {
     let node = path_param(&request, "node");
     let action = path_param(&request, "action");
@@ -118,14 +121,14 @@ async fn change(site: Site, request: Request) -> Result<Response, RequestError> 
         "undrain" => nothing(request, Command::UndrainNode { node }).await?,
         "remove" => nothing(request, Command::RemoveNode { node }).await?,
         other => {
-            let why = format!("a node can be sent drain, undrain, remove or replace, not `{other}`");
+            let why = format!("unknown node action `{other}`: expected drain, undrain, remove or replace");
             return Err(RequestError::new(StatusCode::NOT_FOUND, why));
         }
     };
     carry(&site, command, &[node]).await
 }
 
-/// Makes an actor of any node panic.
+/// Makes an actor on any node panic, for fault injection.
 async fn crash(site: Site, request: Request) -> Result<Response, RequestError> {
     let node = path_param(&request, "node");
     let (node, Crash { actor }) = (parse_node(&node)?, read_json(request).await?);
@@ -134,7 +137,7 @@ async fn crash(site: Site, request: Request) -> Result<Response, RequestError> {
     }
     let told = peers::crash(&site, node, &actor).await.map_err(|error| {
         if matches!(&error, AskError::Call(call) if !call.is_certainly_unsent()) {
-            let why = format!("{error}: {actor} may have panicked and taken the answer along");
+            let why = format!("{error}: {actor} may have panicked before the response was sent");
             return RequestError::new(StatusCode::GATEWAY_TIMEOUT, why);
         }
         RequestError::new(of_class(error.class()), error)
@@ -146,11 +149,11 @@ async fn crash(site: Site, request: Request) -> Result<Response, RequestError> {
 }
 
 fn parse_node(text: &str) -> Result<NodeId, RequestError> {
-    text.parse().map(NodeId).map_err(|_| RequestError::bad_request(format!("`{text}` is no number of a node")))
+    text.parse().map(NodeId).map_err(|_| RequestError::bad_request(format!("`{text}` is not a node id")))
 }
 
-/// Begins a move on the map that this node knows. Where that was outdated, which it hears a moment later, the move is begun
-/// on the newer one: what an operator asks for is of no version of the map.
+/// Starts a replica move against this node's version of the shard map. If that version was stale, waits for the newer one and retries,
+/// because an operator's request does not depend on a version.
 async fn begin_move(site: Site, request: Request) -> Result<Response, RequestError> {
     let shard = path_param(&request, "shard");
     let shard = group(&site, &shard)?;
@@ -181,7 +184,7 @@ async fn transfer(site: Site, request: Request) -> Result<Response, RequestError
         return Err(RequestError::new(StatusCode::NOT_FOUND, format!("there is no node {to}")));
     }
     let asked = hand_over(&site, shard, to).await;
-    tracing::info!(%shard, %to, outcome = ?asked, "an operator asked for another leader");
+    tracing::info!(%shard, %to, outcome = ?asked, "an operator requested a leadership transfer");
     asked.map_err(|error| RequestError::new(of_class(error.class()), error))?;
     Ok(json(StatusCode::ACCEPTED, &serde_json::json!({ "asked": true })))
 }
@@ -191,7 +194,7 @@ async fn replication(site: Site, request: Request) -> Result<Response, RequestEr
     carry(&site, Command::SetReplication { copies }, &[]).await
 }
 
-/// Raises the level of the cluster to the newest that this build knows, once every node knows it.
+/// Raises the cluster version to the newest that this build supports, if every node supports it.
 async fn finish_upgrade(site: Site, request: Request) -> Result<Response, RequestError> {
     let Nothing {} = read_json(request).await?;
     let upgrade = site.board.cluster().borrow().upgrade(&site.board.levels());
@@ -203,8 +206,7 @@ async fn finish_upgrade(site: Site, request: Request) -> Result<Response, Reques
     carry(&site, Command::RaiseLevel { level: upgrade.newest }, &[]).await
 }
 
-/// Begins the moves that should begin now, whether or not the cluster does so by itself. Those that are refused by then
-/// are named.
+/// Starts the moves that the planner proposes, even if automatic rebalancing is off. The response lists the moves that were rejected.
 async fn rebalance(site: Site, request: Request) -> Result<Response, RequestError> {
     let Nothing {} = read_json(request).await?;
     let no_plan = || RequestError::new(StatusCode::SERVICE_UNAVAILABLE, placer::NO_PLAN);
@@ -217,18 +219,18 @@ async fn rebalance(site: Site, request: Request) -> Result<Response, RequestErro
             Err(RequestError { why, .. }) => refused.push(format!("{shard}: {why}")),
         }
     }
-    tracing::info!(begun, ?refused, "an operator evens the nodes out");
+    tracing::info!(begun, ?refused, "an operator requested a rebalance");
     Ok(json(StatusCode::OK, &serde_json::json!({ "begun": begun, "refused": refused })))
 }
 
-/// Has a command carried out that is about these nodes.
+/// Proposes a command to the metadata group and waits for the result. A rejection becomes a 404 if one of `nodes` is unknown.
 pub(super) async fn carry(site: &Site, command: Command, nodes: &[NodeId]) -> Result<Response, RequestError> {
     check_level(site, &command)?;
     let said = command.to_string();
     let outcome = govern(site, command).await;
-    tracing::info!(command = said, ?outcome, "an operator changes the cluster");
+    tracing::info!(command = said, ?outcome, "an operator proposed a cluster change");
     judge(outcome).map_err(|refused| {
-        // A node that this one has not heard of yet may be known where the group is led: only a refusal is looked at.
+        // Check the nodes only after a rejection: the leader may know a node that this one does not know yet.
         let cluster = site.board.cluster().borrow().clone();
         let unknown = nodes.iter().any(|node| !cluster.members().contains_key(node));
         let status =
@@ -240,7 +242,7 @@ pub(super) async fn carry(site: &Site, command: Command, nodes: &[NodeId]) -> Re
     Ok(response)
 }
 
-/// Refuses what some nodes would not understand: a command that one of them cannot read stops it.
+/// Rejects a command that needs a newer cluster version, because a node that cannot decode a command stops.
 fn check_level(site: &Site, command: &Command) -> Result<(), RequestError> {
     if site.board.level() >= command.needs() || matches!(command, Command::RaiseLevel { .. }) {
         return Ok(());
@@ -265,7 +267,7 @@ fn of_class(class: Class) -> StatusCode {
     }
 }
 
-/// A shard by its number, or the metadata group by its name.
+/// Parses a shard number, or the name of the metadata group.
 fn group(site: &Site, text: &str) -> Result<ShardId, RequestError> {
     if text == ShardId::METADATA.to_string() {
         return Ok(ShardId::METADATA);
@@ -276,7 +278,10 @@ fn group(site: &Site, text: &str) -> Result<ShardId, RequestError> {
 fn store(text: &str) -> Result<StoreId, RequestError> {
     let store = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
     store.map(StoreId).ok_or_else(|| {
-        RequestError::bad_request(format!("`{}` is no store, expected 32 hexadecimal digits", text.escape_debug()))
+        RequestError::bad_request(format!(
+            "`{}` is not a data directory id: expected 32 hexadecimal digits",
+            text.escape_debug()
+        ))
     })
 }
 
@@ -297,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_read_with_its_store_in_hexadecimal_digits() {
+    fn an_add_node_body_is_parsed_with_a_hexadecimal_data_directory_id() {
         let text = r#"{"node":4,"store":"000000000000000000000000000000ff","address":"10.0.0.4:4100","zone":"b"}"#;
         let add = parse_json::<Add>(&Bytes::from_static(text.as_bytes())).unwrap().command().unwrap();
         let (address, zone) = ("10.0.0.4:4100".to_owned(), "b".to_owned());
@@ -305,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_body_is_named() {
+    fn an_invalid_body_is_rejected_with_the_reason() {
         let node = |store: &str, address: &str, more: &str| {
             refused(&format!(r#"{{"node":4,"store":"{store}","address":"{address}"{more}}}"#))
         };
@@ -321,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_says_whether_to_ask_again() {
+    fn the_status_shows_whether_to_retry() {
         let refused = |class| judge(Ok(Governed::Refused { class, why: "so".to_owned() })).unwrap_err().status;
         assert_eq!(refused(Class::Refuse), StatusCode::CONFLICT);
         assert_eq!(refused(Class::Retry), StatusCode::SERVICE_UNAVAILABLE);

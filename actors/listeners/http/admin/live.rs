@@ -1,6 +1,8 @@
-//! `GET /api/v1/live`: the cluster and all its nodes. A WebSocket gets updates as things change; a plain request gets the first ones.
+//! `GET /api/v1/live`: the live state of the cluster and its nodes. A WebSocket receives updates as the state changes. A plain request
+//! returns the initial updates.
 //!
-//! Each node is followed by itself, so a silent one delays no other. A slow reader gets fewer and larger updates; nothing queues up for him.
+//! Each node is polled independently, so an unresponsive node does not delay the others. A slow client gets fewer and larger updates
+//! instead of a queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +39,7 @@ pub fn routes(live: Live) -> Routes {
 
 async fn watch((live, places): (Live, Arc<Semaphore>), mut request: Request) -> Result<Response, RequestError> {
     let place = places.try_acquire_owned().map_err(|_| {
-        let why = format!("{} watch through this node already: use another node", limits::WATCHERS_MAX);
+        let why = format!("this node already has {} live watchers: use another node", limits::WATCHERS_MAX);
         RequestError::new(StatusCode::TOO_MANY_REQUESTS, why)
     })?;
     if !request.headers().contains_key(header::UPGRADE) {
@@ -54,7 +56,7 @@ async fn watch((live, places): (Live, Arc<Semaphore>), mut request: Request) -> 
     Ok(PendingWebSocket::of(&mut request, "this").await?.send(updates.boxed(), place))
 }
 
-/// The first update of the cluster and of each node, as a JSON array.
+/// Returns the initial update of the cluster and of each node, as a JSON array.
 async fn once(live: &Live) -> Response {
     let cluster = ClusterFeed::default().next(live.site(), false).await;
     let first = |(node, _)| async move {
@@ -82,16 +84,16 @@ struct ClusterUpdate<'f> {
     shards: Changes<'f>,
 }
 
-/// Where a shard shall be, and who leads it as far as this node knows.
+/// A shard's placement, and its leader as far as this node knows.
 #[derive(Debug, Hash, Serialize)]
 struct ShardRow {
     leader: Option<NodeId>,
     nodes: Vec<NodeId>,
-    /// Those of `nodes` whose replica was lost with their data folder.
+    /// The nodes whose replica was lost with their data directory.
     lost: Vec<NodeId>,
 }
 
-/// What one watcher has of the cluster.
+/// The cluster state that one watcher has already received.
 #[derive(Debug, Default)]
 struct ClusterFeed {
     version: u64,
@@ -100,10 +102,10 @@ struct ClusterFeed {
 }
 
 impl ClusterFeed {
-    /// `None` where nothing has changed.
+    /// Returns the changes since the last call, or `None` if there are none.
     async fn next(&mut self, site: &Site, gzip: bool) -> Option<Update> {
         let mut report = nodes::cluster_report(site).await;
-        // Clocks are known as well as heartbeats are delayed. That jitter is no news.
+        // The skew estimate varies with heartbeat latency. Round it, so that this jitter does not cause updates.
         report.nodes.iter_mut().for_each(|node| node.clock_ahead_ms -= node.clock_ahead_ms % 100);
         let cluster = site.board.cluster().borrow().clone();
         self.version += 1;
@@ -125,7 +127,7 @@ impl ClusterFeed {
     }
 }
 
-/// Where updates come from.
+/// A source of updates.
 #[derive(Debug)]
 enum Feed {
     Cluster(Box<ClusterFeed>),
@@ -161,13 +163,13 @@ impl Feed {
     }
 }
 
-/// All feeds of one socket.
+/// The feeds of one WebSocket.
 struct Watcher {
     live: Arc<Live>,
     gzip: bool,
     /// The nodes that have a feed.
     followed: BTreeSet<NodeId>,
-    /// The nodes that shall have one.
+    /// The nodes that should have a feed.
     members: BTreeSet<NodeId>,
     feeds: FuturesUnordered<BoxFuture<'static, (Feed, Option<Update>)>>,
 }

@@ -1,7 +1,7 @@
-//! `/api/v1/login`: how a person signs in to the web page. Everybody may ask.
+//! `/api/v1/login`: sign-in for the web page. It needs no authentication.
 //!
-//! GET says whether that is needed, and at which issuers it can be done. POST redeems what an issuer gave to the browser: the page talks to
-//! its node alone, and a client secret stays here. The node keeps no session.
+//! GET reports whether sign-in is required, and lists the OIDC issuers. POST redeems the grant that an issuer gave to the browser, so that
+//! the page connects only to its node and the client secret stays on the node. The node keeps no session.
 
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, header};

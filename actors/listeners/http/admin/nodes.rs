@@ -1,10 +1,9 @@
-//! `GET /api/v1/node`, `/api/v1/nodes`, `/api/v1/replicas` and `/api/v1/rebalance`: this node, the cluster as this node sees
-//! it, how every replica of this node stands, and which moves should begin.
+//! `GET /api/v1/node`, `/api/v1/nodes` and `/api/v1/rebalance`: this node, its view of the cluster, and the proposed replica moves.
 //!
-//! `GET /livez` needs no credentials. With `?format=json` a node that belongs to no cluster also says who it is: it knows no tokens yet,
-//! so this is how `node add` and `node replace` can ask it.
+//! `GET /livez` needs no credentials. With `?format=json`, a node that belongs to no cluster also reports its identity. `node add` and
+//! `node replace` use this, because such a node knows no tokens yet.
 //!
-//! They answer from what the node has at hand, also before it belongs to a cluster, and change nothing.
+//! These routes are read-only, and work before the node has joined a cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,12 +29,9 @@ use crate::metadata::placer;
 use crate::metadata::{self, Greeting};
 use crate::site::Site;
 
-/// What these routes answer from.
 #[derive(Clone, Debug)]
 struct NodesState {
-    /// The node's handles.
     site: Site,
-    /// What the node says of itself.
     greeting: watch::Receiver<Arc<Greeting>>,
 }
 
@@ -105,7 +101,7 @@ async fn nodes(NodesState { site, .. }: NodesState, _: Request) -> Response {
     json(StatusCode::OK, &cluster_report(&site).await)
 }
 
-/// The cluster as this node sees it.
+/// Returns the cluster as this node sees it.
 pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
     let cluster = site.board.cluster().borrow().clone();
     let links: BTreeMap<NodeId, PeerReport> = site.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
@@ -125,7 +121,7 @@ pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
             ..member_report(&cluster, id, member)
         }
     };
-    // A node that is outside has not heard the level of the cluster.
+    // A node that is not a member does not know the cluster version.
     let upgrade = cluster.identity().map(|_| upgrade_report(&cluster.upgrade(&site.board.levels())));
     ClusterReport {
         seen_from: site.env.node,
@@ -146,7 +142,7 @@ pub(super) fn upgrade_report(upgrade: &Upgrade) -> UpgradeReport {
     UpgradeReport { level: upgrade.level, newest: upgrade.newest, waits: waits.collect() }
 }
 
-/// The moves under way. The leader of the metadata group knows their stages, and the node that a replica comes to knows the bytes.
+/// Returns the moves in progress. The metadata group's leader reports their stages, and each target node reports its transferred bytes.
 async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
     if cluster.moves().is_empty() {
         return Vec::new();
@@ -159,7 +155,7 @@ async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
             Some(to) => peers::copies(site, to).await,
             None => Vec::new(),
         };
-        let unknown = || "not known: the node that leads the metadata group does not say".to_owned();
+        let unknown = || "unknown: the leader of the metadata group did not report it".to_owned();
         MoveReport {
             id: under_way.id.0,
             from: under_way.remove.map(|seat| seat.node),
@@ -174,7 +170,7 @@ async fn move_reports(site: &Site, cluster: &Cluster) -> Vec<MoveReport> {
     join_all(cluster.moves().values().copied().map(report)).await
 }
 
-/// What the cluster itself says of a node.
+/// Returns the part of a node's report that comes from the replicated cluster state.
 fn member_report(cluster: &Cluster, node: NodeId, member: &Member) -> MemberReport {
     let placed = cluster.shards().shards.iter().filter_map(|placement| placement.replicas.get(&node));
     let (lost, held): (Vec<ReplicaId>, Vec<ReplicaId>) =
@@ -258,7 +254,7 @@ mod tests {
         report_of(&cluster(), node)
     }
 
-    /// The same cluster after the disk of node 1 was lost.
+    /// Returns the same cluster after node 1 has lost its disk.
     fn lost_first() -> Cluster {
         let mut cluster = cluster();
         let replace = Command::ReplaceStore { node: NodeId(1), store: StoreId(9) };
@@ -267,13 +263,13 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_says_for_whom_it_waits_and_then_how_it_is_finished() {
+    fn an_upgrade_report_lists_blocking_nodes_and_then_the_finish_command() {
         let mut cluster = lost_first();
         let mut levels: BTreeMap<NodeId, Level> = (1..=3).map(|node| (NodeId(node), Level::NEWEST)).collect();
         levels.insert(NodeId(2), Level::FIRST);
         let said =
             |cluster: &Cluster, levels: &BTreeMap<NodeId, Level>| upgrade_report(&cluster.upgrade(levels)).unfinished();
-        let waits = "level 1 of 4: node 2 runs an older build, node 4 is not connected";
+        let waits = "cluster version 1 of 4: node 2 runs an older build, node 4 is not connected";
         assert_eq!(said(&cluster, &levels).as_deref(), Some(waits));
         levels.extend([(NodeId(2), Level::NEWEST), (NodeId(4), Level::NEWEST)]);
         assert!(said(&cluster, &levels).unwrap().contains("`millpond upgrade finish`"));
@@ -283,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_holds_what_is_placed_on_it_and_expects_what_moves_to_it() {
+    fn a_member_report_counts_placed_joining_and_lost_replicas() {
         let (first, fourth) = (report(1), report(4));
         assert_eq!((first.replicas, first.joining, first.votes), (2, 0, true));
         assert_eq!((fourth.replicas, fourth.joining, fourth.votes), (0, 1, false));

@@ -1,7 +1,7 @@
-//! Routes for operators: the tree, status, metrics, readiness, settings.
+//! Routes for monitoring: the supervision tree, status, metrics, readiness and configuration.
 //!
-//! They answer from what the node has at hand and wait for no actor; only `tree?all=true` waits, for other nodes.
-//! They stay open under overload and know nothing of records.
+//! They respond from local state without waiting for an actor, so they stay available under overload. Only `tree?all=true` waits, for the
+//! other nodes.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -30,28 +30,21 @@ use crate::metrics::{self, Metrics};
 use crate::site::Site;
 use crate::supervision::{CrashRefused, TreeHandle};
 
-/// Asks another node for its tree; otherwise says why there is none.
+/// Fetches the supervision tree of another node.
 type AskTree = Box<dyn Fn(NodeId) -> BoxFuture<'static, Result<TreeReport, String>> + Send + Sync>;
 
-/// What these routes answer from.
+/// The data sources of these routes.
 struct OpsState {
-    /// The actors of this node.
     tree: TreeHandle,
-    /// The nodes of the cluster and where clients reach them.
+    /// Returns each node of the cluster with its URL.
     nodes: Box<dyn Fn() -> Vec<(NodeId, String)> + Send + Sync>,
-    /// The trees of other nodes.
     peer_tree: AskTree,
-    /// Its numbers.
     metrics: Arc<Metrics>,
-    /// What it runs with.
     config: Arc<Config>,
-    /// What runs.
     build: Arc<Build>,
-    /// Its disk, and what retention removed from it.
     space: Box<dyn Fn() -> SpaceReport + Send + Sync>,
-    /// Whether it serves its shards; otherwise what is missing, in words.
+    /// Returns the reason as an error if the node is not serving its shards.
     ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
-    /// What it knows of backups.
     backup: Box<dyn Fn() -> BackupReport + Send + Sync>,
 }
 
@@ -128,12 +121,12 @@ async fn crash(state: Arc<OpsState>, request: Request) -> Response {
         return plain_text(StatusCode::NOT_FOUND, "expected POST /api/v1/tree/ACTOR/crash");
     };
     match state.tree.crash(actor) {
-        Ok(()) => (StatusCode::ACCEPTED, format!("{actor} was told to panic\n")).into_response(),
+        Ok(()) => (StatusCode::ACCEPTED, format!("sent a panic request to {actor}\n")).into_response(),
         Err(refused) => plain_text(crash_status(&refused), refused),
     }
 }
 
-/// How a refused crash is answered.
+/// Returns the HTTP status for a rejected crash request.
 pub(super) fn crash_status(refused: &CrashRefused) -> StatusCode {
     match refused {
         CrashRefused::NotAllowed => StatusCode::FORBIDDEN,
@@ -215,8 +208,8 @@ struct BuildInfo<'a> {
     go_version: &'static str,
 }
 
-/// In the form that Grafana asks of Loki. A client that tells features by the version must not take Millpond for an
-/// old Loki, so the version is Millpond's own and the rest is empty.
+/// Responds in the format that Grafana expects from Loki. A client that detects features by version must not mistake Millpond for an old
+/// Loki, so the version is Millpond's own and the other fields are empty.
 async fn build_info(state: Arc<OpsState>, _: Request) -> Response {
     json(
         StatusCode::OK,
@@ -274,7 +267,9 @@ mod tests {
         let state = OpsState {
             tree: tree.clone(),
             nodes: Box::new(|| vec![(NodeId(1), "http://127.0.0.1:3100".to_owned())]),
-            peer_tree: Box::new(|node| Box::pin(async move { Err(format!("{node} is no node of this test")) })),
+            peer_tree: Box::new(|node| {
+                Box::pin(async move { Err(format!("node {node} does not exist in this test")) })
+            }),
             metrics: Arc::new(Metrics::new("", tree.clone(), Standing::default)),
             config: Arc::new(Config::single()),
             build: Arc::default(),
@@ -293,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_tree_is_shown_and_an_actor_crashed_by_its_name() {
+    async fn the_tree_is_returned_and_an_actor_can_be_crashed_by_name() {
         let mut node = node(true, Ok(())).await;
         let shown: TreeReport = serde_json::from_slice(&ask(&node, Method::GET, "/api/v1/tree").await.body).unwrap();
         assert_eq!(shown.actors[0].children[0].details["role"], "leader");
@@ -318,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_not_ready_says_why() {
+    async fn a_node_that_is_not_ready_reports_the_reason() {
         let node = node(false, Err("no leader is known yet for shard-1".to_owned())).await;
         let answer = ask(&node, Method::GET, "/ready").await;
         assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
@@ -331,7 +326,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_settings_and_build_are_shown() {
+    async fn metrics_config_and_build_info_are_served() {
         let node = node(false, Ok(())).await;
         let metrics = ask(&node, Method::GET, "/metrics").await;
         assert!(metrics.text().contains("millpond_actor_running{actor=\"shard-1/replica\"} 1"), "{}", metrics.text());

@@ -1,6 +1,6 @@
-//! `POST /api/v1/restore/steps`: what a restore does besides storing records. Each step may be repeated, and each is audited.
+//! `POST /api/v1/restore/steps`: the steps of a restore other than storing records. Each step is idempotent and audited.
 //!
-//! It sets limits and tokens of any tenant, so it is only for admins that are bound to none.
+//! It sets the limits and tokens of any tenant, so it needs an unrestricted admin.
 
 use std::collections::BTreeMap;
 
@@ -34,18 +34,18 @@ pub fn routes(site: Site) -> Routes {
 async fn step(site: Site, request: Request) -> Result<Response, RequestError> {
     let StepRequest { backup, step } = read_json_limited(request, limits::RESTORE_ACCESS_BYTES_MAX).await?;
     if !is_backup_id(&backup) {
-        return Err(RequestError::bad_request("`backup` is not the id of a backup"));
+        return Err(RequestError::bad_request("`backup` is not a backup id"));
     }
     let mut report = StepReport::default();
     let did = match step {
-        Step::Begin => "it begins".to_owned(),
+        Step::Begin => "started".to_owned(),
         Step::Limits(tenants) => {
             set_limits(&site, &tenants).await?;
-            format!("limits are set for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
+            format!("set limits for {}", tenants.into_keys().collect::<Vec<_>>().join(", "))
         }
-        Step::End { records } => format!("all {records} records are stored"),
+        Step::End { records } => format!("stored all {records} records"),
         Step::Tokens(tokens) => {
-            format!("these tokens are valid again: {}", add_tokens(&site, tokens, &mut report).await?.join(", "))
+            format!("restored tokens: {}", add_tokens(&site, tokens, &mut report).await?.join(", "))
         }
     };
     let mut response = json(StatusCode::OK, &report);
@@ -58,11 +58,12 @@ fn check_batch(items: usize) -> Result<(), RequestError> {
     if items <= most {
         Ok(())
     } else {
-        Err(RequestError::bad_request(format!("a step has at most {most} tenants or tokens")))
+        Err(RequestError::bad_request(format!("a step may have at most {most} tenants or tokens")))
     }
 }
 
-/// Returns the names of the tokens that were added. One that is refused, as for a name that is taken, does not stop the others.
+/// Adds tokens and returns the names of those that were added. A rejected token, such as one with a duplicate name, does not stop the
+/// others.
 async fn add_tokens(
     site: &Site,
     tokens: Vec<RestoredToken>,
@@ -89,7 +90,7 @@ async fn set_limits(site: &Site, tenants: &BTreeMap<String, TenantLimits>) -> Re
     if tenants.values().all(|limits| limits.retention_seconds.is_none()) {
         return Ok(());
     }
-    // Each node hides records by its own copy of the limits, so none may lag when the first record is stored.
+    // Each node hides expired records using its own view of the limits, so all nodes must apply them before the first record is stored.
     let lags = |node: NodeId| {
         let why = format!("node {node} has not applied the retention of the restored tenants: start it, or remove it");
         RequestError::new(StatusCode::SERVICE_UNAVAILABLE, why)
@@ -110,7 +111,7 @@ async fn set_limits(site: &Site, tenants: &BTreeMap<String, TenantLimits>) -> Re
     join_all(waits).await.into_iter().collect()
 }
 
-/// Waits until another node has applied the log of the metadata group through an index, as its tree of actors shows.
+/// Polls another node's supervision tree until it has applied the metadata group's Raft log up to `through`.
 async fn applies(site: &Site, node: NodeId, through: Index) {
     let replica = format!("{}/replica", ShardId::METADATA);
     while !peers::tree(site, node).await.is_ok_and(|tree| applied(&tree.actors, &replica) >= Some(through)) {

@@ -14,28 +14,23 @@ use crate::listeners::http::common::urls::node_url;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::site::Site;
 
-/// One shard, as this node sees it.
+/// One item of the response to `GET /api/v1/shards`.
 #[derive(Debug, Serialize)]
 struct ShardReport {
-    /// Its replicas, by node.
+    /// Ordered by node.
     replicas: Vec<PlacedReplica>,
-    /// Where clients reach the node that leads it.
     leader_url: Option<String>,
-    /// How the replica on this node stands.
+    /// The state of the replica on this node.
     #[serde(flatten)]
     status: ReplicaStatus,
 }
 
-/// One replica of a shard.
 #[derive(Debug, Serialize)]
 struct PlacedReplica {
-    /// The node that holds it.
     node: NodeId,
-    /// The replica.
     replica: ReplicaId,
-    /// Whether it leads or follows, as far as this node knows.
+    /// `Leader` or `Follower`, as far as this node knows.
     role: Role,
-    /// Where clients reach its node.
     url: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 //! Ends every open use of a token when the token is revoked, expires, or can no longer be checked.
 //!
-//! A request is authenticated once, at its start. A [`Credentials`] repeats the check while a body arrives, a query runs, a response is
-//! sent or a WebSocket is open.
+//! A request is authenticated once, at its start. [`Credentials`] repeats the check while a body arrives, a query runs, a response is sent
+//! or a WebSocket is open.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -18,23 +18,23 @@ use crate::listeners::http::common::body::drain;
 
 type Check = dyn Fn() -> Result<(), AccessError> + Send + Sync;
 
-/// The token with which a request was admitted. Cheap to clone. The default is for a request without a token, and never ends.
+/// The token that authenticated a request. Cheap to clone. The default is for a request without a token, and stays valid.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials(Option<Arc<Held<Check>>>);
 
 struct Held<C: ?Sized> {
-    /// The first failure. A pass that has ended stays ended, even if the token becomes valid again.
+    /// The first failure. It is permanent, even if the token becomes valid again.
     ended: OnceLock<AccessError>,
     check: C,
 }
 
 impl Credentials {
-    /// A pass that lasts while `check` succeeds.
+    /// Creates credentials that are valid while `check` succeeds.
     pub(crate) fn new(check: impl Fn() -> Result<(), AccessError> + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(Held { ended: OnceLock::new(), check })))
     }
 
-    /// Why the pass ended, if a check has failed.
+    /// Returns the error if a check has failed.
     pub(crate) fn ended(&self) -> Option<&AccessError> {
         self.0.as_ref()?.ended.get()
     }
@@ -61,13 +61,13 @@ impl Credentials {
         }
     }
 
-    /// The body of a request, which fails when the pass ends.
+    /// Wraps a request body so that it fails when the token is no longer valid.
     pub(crate) fn limit_request(&self, body: Body) -> Body {
         // The rest is drained so that a client that is still sending can read the response.
         self.limit(body, drain)
     }
 
-    /// The body of a response, which breaks off when the pass ends.
+    /// Wraps a response body so that it fails when the token is no longer valid.
     pub(crate) fn limit_response(&self, body: Body) -> Body {
         self.limit(body, drop)
     }
@@ -80,7 +80,7 @@ impl Credentials {
     }
 }
 
-/// A body that checks its pass before each frame, and at intervals while no frame comes.
+/// A body that checks the token before each frame, and periodically while it is idle.
 struct Limited {
     body: Body,
     pass: Credentials,
@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
 
-    /// A pass, its switch for revocation, and a body of so many frames that then stalls.
+    /// Returns credentials, a flag that revokes them, and a body that stalls after `frames` frames.
     fn stalling(frames: usize) -> (Credentials, Arc<AtomicBool>, Body) {
         let revoked = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&revoked);

@@ -1,7 +1,7 @@
-//! Authentication and authorization. Turns the credentials of a request into an [`Identity`] before routing.
+//! Authentication and authorization. Turns the credentials of a request into an [`Identity`] before it is dispatched.
 //!
-//! A token comes as `Authorization: Bearer TOKEN` or as the password of Basic authentication, a certificate with the connection. The
-//! response to a failed login is delayed. On a node without authentication every client is an admin.
+//! A client sends a token as `Authorization: Bearer TOKEN` or as the Basic authentication password, or presents a TLS client certificate.
+//! The response to a failed login is delayed. If authentication is off, every client is an admin.
 
 pub mod credentials;
 
@@ -34,16 +34,16 @@ use crate::tls::role_name;
 /// The header in which Datadog's clients send their token.
 pub(super) const DATADOG_KEY_HEADER: &str = "dd-api-key";
 
-/// Where a request comes from, as far as the connection tells.
+/// The properties of a connection that matter for authentication.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionInfo {
-    /// The address of whoever connected.
+    /// The client's IP address.
     pub address: Option<IpAddr>,
-    /// The names in the certificate that was shown.
+    /// The names in the client's certificate.
     pub names: Vec<String>,
 }
 
-/// Judges who asks.
+/// Authenticates and authorizes requests.
 #[derive(Debug)]
 pub struct Authenticator {
     asks: bool,
@@ -56,12 +56,12 @@ pub struct Authenticator {
     clock: Arc<dyn Clock>,
     admin_key: Option<TokenHash>,
     anybody: Arc<Identity>,
-    /// Failed logins that wait for their answer.
+    /// Limits the number of failed logins that are being delayed.
     waiting: Semaphore,
 }
 
 impl Authenticator {
-    /// That of a node, whose data folder has this admin key.
+    /// `admin_key` is the hash of the admin key in the node's data directory.
     pub fn new(site: &Site, admin_key: Option<TokenHash>, issuers: Issuers) -> Self {
         let (node, cluster) = (&site.config.node, &site.config.cluster);
         Self {
@@ -79,12 +79,12 @@ impl Authenticator {
         }
     }
 
-    /// Whether this node authenticates its clients.
+    /// Returns true if authentication is on.
     pub(super) fn authenticates(&self) -> bool {
         self.asks
     }
 
-    /// Whether this connection is admitted only with a token.
+    /// Returns whether requests on this connection need a token, because it has no accepted certificate.
     pub(super) fn needs_token(&self, whence: &ConnectionInfo) -> NeedsToken {
         NeedsToken(self.asks && self.certified(whence).is_none())
     }
@@ -96,7 +96,7 @@ impl Authenticator {
         need: RequiredAccess,
         whence: &ConnectionInfo,
     ) -> Result<(Arc<Identity>, Credentials), AccessError> {
-        // A browser asks whether a page may send, and shows nothing yet.
+        // OPTIONS is open because a CORS preflight carries no credentials.
         let is_open = head.method == Method::OPTIONS
             || need == RequiredAccess::Public
             || need == RequiredAccess::Metrics && self.open_metrics;
@@ -110,7 +110,7 @@ impl Authenticator {
         };
         let identity = match identify() {
             Ok(identity) => identity,
-            // Boxed, or every request would carry the size of this future.
+            // Boxed to keep the future of every other request small.
             Err(error) => {
                 Box::pin(self.identify_later(error, identify)).await.inspect_err(|error| self.count(error))?
             }
@@ -126,7 +126,7 @@ impl Authenticator {
         if error.class() == Class::Retry { self.metrics.login_deferred() } else { self.metrics.login_failed() }
     }
 
-    /// Who may send by the certificate of a connection alone.
+    /// Returns the identity of a connection that may send records without a token.
     pub(super) fn sender(&self, whence: &ConnectionInfo) -> Option<Identity> {
         if self.asks {
             self.certified(whence).filter(|identity| identity.has(Role::Write))
@@ -135,7 +135,7 @@ impl Authenticator {
         }
     }
 
-    /// Delays the response to a failed login, and checks again meanwhile: a new token or key may not have reached this node yet.
+    /// Delays the response to a failed login. Checks again during the delay, because a new token or key may not have reached this node yet.
     async fn identify_later(
         &self,
         error: AccessError,
@@ -144,7 +144,7 @@ impl Authenticator {
         let Ok(_waits) = self.waiting.try_acquire() else { return Err(error) };
         let until = Instant::now() + limits::LOGIN_FAILED_WAIT;
         let mut outcome = Err(error);
-        // Senders drop their records on 401, so a token is called unknown only by a node that has caught up since the request came.
+        // Senders drop their records on 401, so report a token as unknown only after this node has caught up with the metadata group.
         if matches!(outcome, Err(AccessError::Unknown | AccessError::Stale)) {
             let mut cluster = self.board.cluster().subscribe();
             let known = async { while identify().is_err() && cluster.changed().await.is_ok() {} };
@@ -178,7 +178,7 @@ impl Authenticator {
         self.board.identify(hash, self.clock.now())
     }
 
-    /// Who shows a certificate that the cluster file knows, or that the cluster's own authority made for a role.
+    /// Returns the identity of a client certificate that the cluster file lists, or that the cluster's CA issued for a role.
     fn certified(&self, whence: &ConnectionInfo) -> Option<Identity> {
         if let Some(known) = self.certificates.iter().find(|known| whence.names.contains(&known.name)) {
             return Some(known.identity());
@@ -196,18 +196,19 @@ struct Token {
     from: Option<IpAddr>,
 }
 
-/// Whether the connection of a request is admitted only with a token.
+/// A request extension that is true if the connection needs a token.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NeedsToken(pub(super) bool);
 
-/// Checks what the head of a request asks for. The routes resolve the tenant again; a refusal here reaches the audit log.
+/// Authorizes a request from its method, path and headers. Handlers resolve the tenant again, but only a rejection here reaches the audit
+/// log.
 fn authorize(identity: &Identity, head: &request::Parts, need: RequiredAccess) -> Result<(), AccessError> {
     need.operation(&head.method).map_or(Ok(()), |operation| identity.authorize(operation))?;
-    // A name in such a path goes into the node's log and into the log of the metadata group.
+    // A name in such a path would be written to the server log and to the metadata group's Raft log.
     if need.changes(&head.method) && decode_segment(head.uri.path()).is_ok_and(|path| contains_token(&path)) {
         return Err(AccessError::TokenInPath);
     }
-    // The route reports a malformed or missing header, if it needs one.
+    // The handler reports a malformed or missing header if it needs one.
     let Ok(named) = named_tenant(&head.headers) else { return Ok(()) };
     let tenants = match need {
         RequiredAccess::Role(Role::Write) => identity.sends_for(named).map(drop),
@@ -221,7 +222,8 @@ fn authorize(identity: &Identity, head: &request::Parts, need: RequiredAccess) -
     tenants.or_else(|error| if error.is_of_request() { Ok(()) } else { Err(error) })
 }
 
-/// Asks who failed with a Bearer token for another one. Asked for a password, a browser would cover the page with a dialog of its own.
+/// Changes a Basic challenge to a Bearer challenge if the request used a Bearer token. Otherwise a browser would show its own password
+/// dialog over the web page.
 pub(super) fn challenge(asked: &HeaderMap, answer: &mut HeaderMap) {
     let is_bearer = asked.get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().starts_with(b"Bearer "));
     if let Some(challenge) = answer.get_mut(header::WWW_AUTHENTICATE).filter(|_| is_bearer) {
@@ -229,15 +231,12 @@ pub(super) fn challenge(asked: &HeaderMap, answer: &mut HeaderMap) {
     }
 }
 
-/// Who asks, as the entrance has found out.
-///
-/// # Errors
-/// `Nobody` where the request did not come through it.
+/// Returns the authenticated identity of a request, or `Nobody` if the route table did not dispatch it.
 pub(super) fn caller_identity(request: &Request) -> Result<Arc<Identity>, AccessError> {
     request.extensions().get::<Arc<Identity>>().cloned().ok_or(AccessError::Nobody)
 }
 
-/// The token that a request shows.
+/// Extracts the token from the request headers.
 fn shown(headers: &HeaderMap) -> Option<String> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Some(headers.get(DATADOG_KEY_HEADER)?.to_str().unwrap_or_default().trim().to_owned());
@@ -246,13 +245,13 @@ fn shown(headers: &HeaderMap) -> Option<String> {
     let (scheme, rest) = value.split_once(' ').unwrap_or((value, ""));
     let is = |name: &str| scheme.eq_ignore_ascii_case(name);
     let decoded = (is("basic") || is("apikey")).then(|| STANDARD.decode(rest.trim()).ok()).flatten();
-    // Elasticsearch's clients send `id:key` in Base64, or what they are given as it is.
+    // Elasticsearch clients send either `id:key` in Base64, or the configured key unchanged.
     if is("bearer") || is("splunk") || is("apikey") && decoded.is_none() {
         return Some(rest.trim().to_owned());
     }
     let pair = String::from_utf8(decoded.unwrap_or_default()).unwrap_or_default();
     let (user, password) = pair.split_once(':').unwrap_or((&pair, ""));
-    // Some clients have a place for a user alone.
+    // Some clients can be configured with only a user name.
     Some(if password.is_empty() { user } else { password }.to_owned())
 }
 
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_shown_as_bearer_or_as_a_password() {
+    fn a_token_is_read_from_each_authorization_scheme() {
         let basic = |text: &str| of(&format!("Basic {}", STANDARD.encode(text)));
         assert_eq!(of("Bearer mpt_1").as_deref(), Some("mpt_1"));
         assert_eq!(of("bearer  mpt_1 ").as_deref(), Some("mpt_1"));
@@ -276,7 +275,7 @@ mod tests {
         }
         assert_eq!(shown(&HeaderMap::new()), None);
         for nothing in ["Basic ???", "Digest x", "Bearer"] {
-            assert_eq!(of(nothing).as_deref(), Some(""), "{nothing} is shown, and good for nothing");
+            assert_eq!(of(nothing).as_deref(), Some(""), "{nothing} must yield an empty token");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is left of a request that was answered unread.
+//! Reads JSON request bodies, and discards unread bodies.
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::listeners::error::RequestError;
 
-/// Takes a body from the socket, to a bound, while the answer goes out: a client that is still sending when its socket
-/// closes never reads why.
+/// Discards the rest of a body in the background, up to a size and time limit. If the socket closed while the client was still sending, the
+/// client would never read the response.
 pub fn drain(body: Body) {
     if body.is_end_stream() {
         return;
@@ -21,43 +21,42 @@ pub fn drain(body: Body) {
     tokio::spawn(timeout(limits::BODY_DRAIN_TIMEOUT, async move { while let Some(Ok(_)) = rest.frame().await {} }));
 }
 
-/// Reads a body; an empty one is an empty object.
+/// Reads a JSON body. An empty body is treated as `{}`.
 pub async fn read_json<T: DeserializeOwned>(request: Request) -> Result<T, RequestError> {
     read_json_limited(request, limits::ADMIN_BODY_BYTES_MAX).await
 }
 
-/// The same for a body of at most so many bytes.
+/// Like [`read_json`], with a size limit of `most` bytes.
 pub async fn read_json_limited<T: DeserializeOwned>(request: Request, most: usize) -> Result<T, RequestError> {
     let (head, body) = request.into_parts();
     check_kind(&head.headers)?;
     let read = Limited::new(body, most).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
-        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"));
+        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"));
     };
     let bytes = read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let why = format!("such a body has at most {most} bytes");
+            let why = format!("the request body exceeds the limit of {most} bytes");
             RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
-            RequestError::bad_request("the body broke off")
+            RequestError::bad_request("the request body is incomplete")
         }
     })?;
     parse_json(&bytes)
 }
 
-/// A web page can make a browser send a form or plain text to any address, but not JSON.
+/// Requires the JSON content type to prevent CSRF: a web page can send a form or plain text to any site, but not JSON.
 fn check_kind(headers: &HeaderMap) -> Result<(), RequestError> {
     let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if kind.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
-    Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "send it with `Content-Type: application/json`"))
+    Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "send the request with `Content-Type: application/json`"))
 }
 
 pub fn parse_json<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, RequestError> {
     let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { bytes };
-    serde_json::from_slice(bytes)
-        .map_err(|error| RequestError::bad_request(format!("the body is not as expected: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| RequestError::bad_request(format!("invalid request body: {error}")))
 }
 
 #[cfg(test)]
@@ -71,7 +70,7 @@ mod tests {
     struct Nothing {}
 
     #[test]
-    fn an_empty_body_is_an_empty_object_and_a_form_is_refused() {
+    fn an_empty_body_is_an_empty_object_and_a_form_is_rejected() {
         assert!(parse_json::<Nothing>(&Bytes::new()).is_ok());
         assert!(parse_json::<Nothing>(&Bytes::from_static(b"{\"force\":true}")).is_err());
         let headers = |kind: &'static str| HeaderMap::from_iter([(header::CONTENT_TYPE, kind.parse().unwrap())]);

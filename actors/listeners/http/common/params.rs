@@ -1,4 +1,4 @@
-//! The parameters of a query: from the URL, and from a form in the body. It does not know what they mean.
+//! Parses request parameters from the URL and from a form body.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,19 +12,19 @@ use tokio::time::timeout;
 
 use crate::listeners::error::RequestError;
 
-/// Names and values in the order they came, decoded.
+/// Decoded parameter names and values, in request order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Params(Vec<(String, String)>);
 
 impl Params {
-    /// Reads those of a URL.
+    /// Parses a URL query string.
     pub fn of_url(query: Option<&str>) -> Result<Self, RequestError> {
         let mut params = Self::default();
         params.add(query.unwrap_or_default())?;
         Ok(params)
     }
 
-    /// Reads those of a URL and of a form in the body, where there is one.
+    /// Parses the URL query string and, for a POST, the form body.
     pub async fn of(request: Request) -> Result<Self, RequestError> {
         let (head, body) = request.into_parts();
         let mut params = Self::of_url(head.uri.query())?;
@@ -44,23 +44,23 @@ impl Params {
         Ok(())
     }
 
-    /// The value of a parameter, the first where it came several times; an empty one is none.
+    /// Returns the first non-empty value of a parameter.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(given, value)| given == name && !value.is_empty()).map(|(_, value)| value.as_str())
     }
 
-    /// Every value of a parameter.
+    /// Returns the non-empty values of all parameters with one of these names.
     pub fn all<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
         let wanted = |(name, value): &&(String, String)| names.contains(&name.as_str()) && !value.is_empty();
         self.0.iter().filter(wanted).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the value of any parameter contains this text.
+    /// Returns true if the value of any parameter contains this text.
     pub fn mention(&self, text: &str) -> bool {
         self.0.iter().any(|(_, value)| value.contains(text))
     }
 
-    /// A parameter that is a whole number.
+    /// Parses a parameter as an unsigned integer.
     pub fn number(&self, name: &str) -> Result<Option<u64>, QueryError> {
         let parse = |value: &str| {
             value.parse().map_err(|_| QueryError::Parameter {
@@ -72,7 +72,7 @@ impl Params {
         self.get(name).map(parse).transpose()
     }
 
-    /// A parameter that is `true` or `false`; without one it is false.
+    /// Parses a boolean parameter, which defaults to false.
     pub fn flag(&self, name: &str) -> Result<bool, QueryError> {
         match self.get(name) {
             None | Some("false" | "0") => Ok(false),
@@ -91,29 +91,29 @@ async fn read_form(headers: &HeaderMap, body: Body) -> Result<Bytes, RequestErro
     let form =
         kind.is_none_or(|kind| kind.split(';').next().unwrap_or("").trim() == "application/x-www-form-urlencoded");
     if !form {
-        let why = "the parameters of a query are sent as application/x-www-form-urlencoded, or in the URL";
+        let why = "send query parameters in the URL or as application/x-www-form-urlencoded";
         return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
     let read = Limited::new(body, limits::FORM_BYTES_MAX).collect();
     let Ok(read) = timeout(limits::BODY_IDLE_TIMEOUT, read).await else {
-        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the form did not arrive in time"));
+        return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the form"));
     };
     read.map(http_body_util::Collected::to_bytes).map_err(|error| {
         if error.is::<LengthLimitError>() {
-            let why = format!("a form has at most {} bytes", limits::FORM_BYTES_MAX);
+            let why = format!("the form exceeds the limit of {} bytes", limits::FORM_BYTES_MAX);
             RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, why)
         } else {
-            RequestError::bad_request("the form broke off")
+            RequestError::bad_request("the form is incomplete")
         }
     })
 }
 
-/// Percent-decoding of one part of a path, where `+` is itself.
+/// Percent-decodes a path segment, in which `+` is not a space.
 pub fn decode_segment(text: &str) -> Result<String, RequestError> {
     decode(&text.replace('+', "%2B"))
 }
 
-/// Percent-decoding of a form: `+` is a blank.
+/// Percent-decodes a form value, in which `+` is a space.
 fn decode(text: &str) -> Result<String, RequestError> {
     let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
     let bytes = text.as_bytes();
@@ -138,7 +138,7 @@ fn decode(text: &str) -> Result<String, RequestError> {
     String::from_utf8(decoded).map_err(|_| RequestError::bad_request("a parameter is not UTF-8"))
 }
 
-/// The number of a shard in a path, or what is wrong with it.
+/// Parses a shard number and checks that it is less than `shards`.
 pub fn parse_shard(text: &str, shards: u32) -> Result<ShardId, String> {
     match text.parse() {
         Ok(number) if number < shards => Ok(ShardId(number)),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_form_adds_to_the_url_and_is_bounded() {
+    async fn a_form_adds_to_the_url_parameters_and_has_a_size_limit() {
         let post = |kind: &str, body: String| {
             Request::post("/x?a=1").header(header::CONTENT_TYPE, kind).body(Body::from(body)).unwrap()
         };
@@ -185,7 +185,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_encoded_reads_back_the_same(value in "\\PC{0,20}") {
+        fn percent_encoding_round_trips(value in "\\PC{0,20}") {
             let encoded: String = value.bytes().map(|byte| format!("%{byte:02x}")).collect();
             let params = Params::of_url(Some(&format!("v={encoded}"))).unwrap();
             prop_assert_eq!(params.get("v").unwrap_or(""), value);

@@ -1,13 +1,12 @@
-//! JSON as an answer. It does not know what is said.
+//! Builds JSON responses.
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use serde::Serialize;
 
-/// An answer with this value as its JSON body.
 pub fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
-    let body = serde_json::to_vec(value).expect("reports have string keys only");
+    let body = serde_json::to_vec(value).expect("response types have only string keys");
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));

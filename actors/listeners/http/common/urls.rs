@@ -7,17 +7,17 @@ use millpond::placement::MemberState;
 use crate::metadata;
 use crate::site::Site;
 
-/// Where clients reach a node: as it says itself, or as this node's configuration has it.
+/// Returns a node's URL, from the address that the node announced or else from this node's configuration.
 pub fn node_url(site: &Site, node: NodeId) -> Option<String> {
     let said = if node == site.env.node { Some(metadata::http(site)) } else { site.board.address(node) };
     let configured = || Some(site.config.cluster.node(node)?.http.as_str().to_owned());
-    // Until every node speaks TLS alone, each is reached without.
+    // Use plain HTTP until TLS is mandatory, because other nodes may not support it yet.
     let speaks_tls = site.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);
     let scheme = if speaks_tls { "https" } else { "http" };
     said.filter(|address| !address.is_empty()).or_else(configured).map(|address| format!("{scheme}://{address}"))
 }
 
-/// The nodes of the cluster and where clients reach them; before it has formed, those of the configuration.
+/// Returns the cluster's nodes with their URLs. Before the cluster has formed, returns the configured nodes.
 pub fn node_urls(site: &Site) -> Vec<(NodeId, String)> {
     let cluster = site.board.cluster().borrow().clone();
     let members = cluster.members().iter().filter(|(_, member)| member.state != MemberState::Removed);

@@ -13,7 +13,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 use crate::site::memory::Charge;
 
-/// The body of a probe; nothing where it is long or slow, as a template may be.
+/// Reads the body of a probe. Returns no bytes if it is large or slow, as an index template may be.
 pub(super) async fn beginning(mut body: Body) -> Bytes {
     let read = timeout(limits::HEADER_TIMEOUT, Limited::new(&mut body, limits::PROBE_BYTES_MAX).collect()).await;
     drain(body);
@@ -22,22 +22,26 @@ pub(super) async fn beginning(mut body: Body) -> Bytes {
 
 fn too_large() -> RequestError {
     let most = limits::REQUEST_BYTES_MAX;
-    RequestError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("a request has at most {most} bytes; send several"))
+    RequestError::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        format!("the request exceeds the limit of {most} bytes: split it into several requests"),
+    )
 }
 
-/// How many bytes the client says that it sends; none where it does not say.
+/// Returns the declared content length, or 0 if there is none.
 pub(super) fn announced(body: &Body) -> Result<usize, RequestError> {
     let Some(length) = body.size_hint().exact() else { return Ok(0) };
     usize::try_from(length).ok().filter(|length| *length <= limits::REQUEST_BYTES_MAX).ok_or_else(too_large)
 }
 
-/// Reads a body to its end, within its bounds of bytes and time, and charges what comes.
+/// Reads a whole body within its size and time limits, and reserves memory as the bytes arrive.
 pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, RequestError> {
     let mut bytes = BytesMut::with_capacity(announced(&body)?);
     let whole = async {
         while let Some(frame) = next_frame(&mut body, charge).await? {
-            let broken = |error| RequestError::new(StatusCode::BAD_REQUEST, format!("the body broke off: {error}"));
-            // Trailers say nothing to us.
+            let broken =
+                |error| RequestError::new(StatusCode::BAD_REQUEST, format!("the request body is incomplete: {error}"));
+            // Ignore trailers.
             let Ok(data) = frame.map_err(broken)?.into_data() else { continue };
             if bytes.len() + data.len() > limits::REQUEST_BYTES_MAX {
                 return Err(too_large());
@@ -50,7 +54,7 @@ pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, R
         Ok(())
     };
     let outcome = timeout(limits::BODY_TIMEOUT, whole).await;
-    let slow = |_| Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the body takes too long"));
+    let slow = |_| Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"));
     if let Err(refused) = outcome.unwrap_or_else(slow) {
         if refused.status != StatusCode::REQUEST_TIMEOUT {
             drain(body);
@@ -60,7 +64,7 @@ pub(super) async fn read(mut body: Body, charge: &mut Charge) -> Result<Bytes, R
     Ok(bytes.freeze())
 }
 
-/// The next piece of a body. Who stalls is cut off after a while, and soon where others need the memory that it holds.
+/// Reads the next frame. A stalled client times out, and does so sooner if it holds a lot of memory that others need.
 async fn next_frame(
     body: &mut Body,
     charge: &Charge,
@@ -73,7 +77,7 @@ async fn next_frame(
         let (account, holds_much) = (charge.account(), charge.bytes() >= limits::BODY_STALLED_BYTES_MAX);
         let is_short = account.left() < account.planned() / 2;
         if since.elapsed() >= limits::BODY_IDLE_TIMEOUT || holds_much && is_short {
-            return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the body makes no progress"));
+            return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled"));
         }
     }
 }
@@ -98,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_bounded_before_and_while_it_is_read() {
+    async fn the_size_limit_applies_before_and_while_a_body_is_read() {
         let announces = |length| announced(&Body::from(vec![0; length]));
         assert_eq!(announces(5), Ok(5));
         assert_eq!(announces(limits::REQUEST_BYTES_MAX), Ok(limits::REQUEST_BYTES_MAX));
@@ -110,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_charged_for_what_has_come() {
+    async fn memory_is_reserved_as_a_body_arrives() {
         let account = Account::new(3 << 20);
         let mut charge = account.charge(0).unwrap();
         let stalls = chunks(2).into_data_stream().chain(stream::pending());
@@ -122,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_stalls_or_trickles_is_cut_off() {
+    async fn a_stalled_or_trickling_body_times_out() {
         let stalls = stream::iter([Ok::<_, Infallible>(Bytes::from_static(b"a"))]).chain(stream::pending());
         assert_eq!(read(Body::from_stream(stalls)).await.unwrap_err().status, 408);
         let trickles = stream::unfold((), |()| async {
@@ -133,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_stalls_with_much_is_cut_off_soon_where_others_need_the_room() {
+    async fn a_large_stalled_body_times_out_sooner_if_memory_is_short() {
         let took = async |planned: u64| {
             let (mut charge, began) = (Account::new(planned).charge(0).unwrap(), Instant::now());
             let stalls = chunks(1).into_data_stream().chain(stream::pending());
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_breaks_off_is_refused() {
+    async fn an_incomplete_body_is_rejected() {
         let broken = stream::iter([Ok(Bytes::from_static(b"a")), Err(std::io::Error::other("gone"))]);
         assert_eq!(read(Body::from_stream(broken)).await.unwrap_err().status, 400);
     }

@@ -1,4 +1,4 @@
-//! What clients of Datadog hear: 202 where everything was stored, else a list of errors.
+//! The Datadog logs API. Responds with 202 if all records were stored, and otherwise with a list of errors.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -25,7 +25,7 @@ pub(super) fn answer(_: &Parts, landed: IngestResultRef<'_>) -> Response {
     answer_json(status, &json!({ "errors": [error] }))
 }
 
-/// The guard has let the key in.
+/// Confirms an API key. The key has already been authenticated.
 pub(super) fn validate(_: &Parts, _: &[u8], _: &IngestHandler) -> Response {
     answer_json(StatusCode::OK, &json!({ "valid": true }))
 }

@@ -1,6 +1,6 @@
-//! What clients of Elasticsearch hear: an answer for each item, and what they probe before they send.
+//! The Elasticsearch bulk and document APIs, and the probes that clients send before they index.
 //!
-//! Templates, policies and pipelines mean nothing here. Each is said to exist, and each that is sent is acknowledged.
+//! Millpond ignores templates, policies and pipelines. It reports that each one exists, and acknowledges each one that is sent.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::ingest_handler::{IngestHandler, IngestResultRef, outcome};
 use crate::site::Site;
 
-/// Clients of version 8 take it, and those of 9 take the last of 8.
+/// The version to report. Version 8 clients accept it, and version 9 clients accept the last 8.x release.
 const VERSION: &str = "8.19.0";
 
 pub(super) const BULK: &[&str] = &["/_bulk", "/{index}/_bulk", "/{index}/_doc/_bulk"];
@@ -44,7 +44,7 @@ pub(super) const PROBES: &[&str] = &[
     "/{index}/_refresh",
 ];
 
-/// Official clients refuse an answer without this header.
+/// Builds a JSON response. Official clients reject a response without the `x-elastic-product` header.
 fn respond(status: StatusCode, body: String) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], [("x-elastic-product", "Elasticsearch")], body)
         .into_response()
@@ -87,7 +87,7 @@ fn items(landed: IngestResultRef<'_>) -> Result<&[Item], RequestError> {
     outcome(landed).map(|landing| &landing.items[..])
 }
 
-/// The status of an item, and its result, or the type of its error with the reason.
+/// Returns an item's status, with either its result or its error type and reason.
 fn verdict(item: &Item) -> (StatusCode, Result<&'static str, (&'static str, String)>) {
     match item.fate {
         Fate::Accepted => (StatusCode::CREATED, Ok("created")),
@@ -106,7 +106,7 @@ fn verdict(item: &Item) -> (StatusCode, Result<&'static str, (&'static str, Stri
     }
 }
 
-/// A record that came without an id gets none.
+/// Formats the result of one item. No id is generated for a record that has none.
 fn written(item: &Item) -> String {
     let (status, verdict) = verdict(item);
     let (index, id) = (Value::from(item.index.as_str()), Value::from(item.id.as_ref().map_or("", |id| id.as_str())));
@@ -119,7 +119,7 @@ fn written(item: &Item) -> String {
     format!(r#"{{"_index":{index},"_id":{id},"status":{},{rest}}}"#, status.as_u16())
 }
 
-/// Fluent Bit and Vector search the answer as text: it has no white space, and `errors` stands before `items`.
+/// Fluent Bit and Vector search this response as text, so it has no whitespace and `errors` precedes `items`.
 pub(super) fn answer_bulk(_: &Parts, landed: IngestResultRef<'_>) -> Response {
     let items = match items(landed) {
         Ok(items) => items,
@@ -143,7 +143,7 @@ pub(super) fn answer_document(head: &Parts, landed: IngestResultRef<'_>) -> Resp
     }
 }
 
-/// `GET /` for all but browsers.
+/// Returns the response to `GET /` for clients other than browsers.
 pub(in crate::listeners::http) fn about() -> Response {
     let version = json!({
         "number": VERSION, "build_flavor": "default", "build_type": "tar", "build_hash": "", "build_date": "2026-01-01T00:00:00Z",
@@ -151,14 +151,14 @@ pub(in crate::listeners::http) fn about() -> Response {
         "minimum_index_compatibility_version": "7.0.0",
     });
     let about = json!({
-        "about": "This is Millpond. It answers so for clients of Elasticsearch; a browser gets its web page here.",
+        "about": "This is Millpond. This response is for Elasticsearch clients; a browser gets the web page here.",
         "name": "millpond", "cluster_name": "millpond", "cluster_uuid": "millpond", "version": version, "tagline": "You Know, for Search",
     });
     respond(StatusCode::OK, about.to_string())
 }
 
-/// Clients replace their hosts by this list, so each address must be one that they can reach. A client that came by another address than
-/// a node's own came through a proxy or under an alias, and is given only that address.
+/// Returns the node list for sniffing. Clients replace their hosts with it, so they must be able to reach each address. A client that used
+/// an address that is not a node's own came through a proxy or an alias, and gets only that address.
 fn nodes(head: &Parts, site: &Site) -> Value {
     let urls = node_urls(site);
     let mut addresses: Vec<String> =
@@ -208,7 +208,7 @@ pub(super) fn probe(head: &Parts, _: &[u8], intake: &IngestHandler) -> Response 
     respond(StatusCode::OK, body.to_string())
 }
 
-/// No index is said to exist, or a health check of a wrong path would pass. Each may be created.
+/// Reports that no index exists, so that a health check with a wrong path fails. Acknowledges the creation of any index.
 pub(super) fn index(head: &Parts, _: &[u8], _: &IngestHandler) -> Response {
     let status = if head.method == Method::HEAD { StatusCode::NOT_FOUND } else { StatusCode::OK };
     respond(status, json!({ "acknowledged": true, "shards_acknowledged": true, "index": segment(head, 0) }).to_string())

@@ -85,7 +85,7 @@ impl IngestEndpoint {
         response
     }
 
-    /// Reads a body and waits for its outcome.
+    /// Admits a request, reads its body, and waits for the result of storing it.
     async fn store(&self, content: Result<Content, RequestError>, body: Body) -> Result<Landing, RequestError> {
         let admitted =
             content.and_then(|content| Ok((self.ingest.paced(content)?, self.ingest.admit(announced(&body)?)?)));
@@ -100,13 +100,16 @@ impl IngestEndpoint {
         Ok(self.ingest.gate.submit(content, body, charge).await)
     }
 
-    /// What came of a request, as its endpoint puts it and with the headers that all share.
+    /// Formats a result in the endpoint's protocol, and adds the headers that all protocols share.
     fn respond(&self, head: &Parts, landed: IngestResultRef<'_>) -> Response {
         let mut response = (self.format)(head, landed);
         match outcome(landed) {
             Ok(landing) if landing.accepted > 0 && !landing.shards.is_empty() => {
                 let shards: Vec<String> = landing.shards.iter().map(|shard| shard.0.to_string()).collect();
-                response.headers_mut().insert(SHARDS_HEADER, shards.join(",").parse().expect("digits and commas"));
+                response.headers_mut().insert(
+                    SHARDS_HEADER,
+                    shards.join(",").parse().expect("digits and commas are a valid header value"),
+                );
             }
             Ok(_) => {}
             Err(refused) => {

@@ -1,4 +1,4 @@
-//! GELF over HTTP: 202 where everything was stored, else plain text.
+//! GELF over HTTP. Responds with 202 if all records were stored, and otherwise with a plain text error.
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;

@@ -1,7 +1,7 @@
-//! `systemd-journal-upload`. Its first request holds the whole journal, so the body is stored piece by piece.
+//! The endpoint for `systemd-journal-upload`. Its first request contains the whole journal, so the body is stored in batches.
 //!
-//! It goes on behind its last request that was answered 202. So entries older than the retention are answered 202 too, or it would never
-//! get past them. Entries of a stream beyond the tenant's limit are answered 429: they stay in the journal until there is room.
+//! The client resumes after its last request that got a 202. Entries older than the retention therefore also get a 202, or it would never
+//! get past them. Entries of a stream over the tenant's stream limit get a 429, so they stay in the journal until they can be stored.
 
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -27,22 +27,25 @@ const TYPE: &str = "application/vnd.fdo.journal";
 
 pub(super) fn read(head: &Parts, who: &Identity) -> Result<Content, RequestError> {
     if !header_text(&head.headers, header::CONTENT_TYPE.as_str())?.is_some_and(|media| media.starts_with(TYPE)) {
-        let why = format!("send what `journalctl -o export` writes, with `Content-Type: {TYPE}`");
+        let why = format!("send the output of `journalctl -o export` with `Content-Type: {TYPE}`");
         return Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
     }
     content(head, who, BodyKind::Journal, preset(head, &[])?)
 }
 
-/// Stores a body of any length. Nothing more of it is read while a batch is stored.
+/// Stores a body of any length. Reading pauses while a batch is being stored.
 pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> Result<Landing, RequestError> {
     let (mut inbox, mut heard) = (relay.inbox(), Instant::now());
     let mut upload = Upload { relay, retries, all: Landing::of(Verdict::Stored) };
     loop {
         let flush = match timeout(limits::UPLOAD_LINGER, body.frame()).await {
             Ok(None) => break,
-            // The client sends the entries again that are not stored by now.
+            // The client will resend the entries that are not stored yet.
             Ok(Some(Err(error))) => {
-                return Err(RequestError::new(StatusCode::BAD_REQUEST, format!("the body broke off: {error}")));
+                return Err(RequestError::new(
+                    StatusCode::BAD_REQUEST,
+                    format!("the request body is incomplete: {error}"),
+                ));
             }
             Ok(Some(Ok(frame))) => {
                 inbox.feed(&frame.into_data().unwrap_or_default()).await?;
@@ -52,7 +55,7 @@ pub(super) async fn upload(relay: &Relay, retries: Retries, body: &mut Body) -> 
             Err(_) if heard.elapsed() < if inbox.len() > 0 { limits::BODY_TIMEOUT } else { limits::KEEP_ALIVE } => {
                 Flush::Paused
             }
-            Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the body makes no progress")),
+            Err(_) => return Err(RequestError::new(StatusCode::REQUEST_TIMEOUT, "the request body has stalled")),
         };
         while let Some(batch) = inbox.batch(flush).map_err(|error| relay.failed(error.into()))? {
             upload.store(batch.body, batch.messages).await?;
@@ -72,7 +75,7 @@ struct Upload<'r> {
 
 impl Upload<'_> {
     async fn store(&mut self, batch: Bytes, entries: usize) -> Result<(), RequestError> {
-        // The position covers all batches so far, so that an equal one later in the upload is not taken for a retry.
+        // The position is a hash of all batches so far, so that an identical batch later in the upload is not mistaken for a retry.
         self.retries.position = xxh3_64_with_seed(&batch, self.retries.position).max(1);
         let landing = self.relay.store(batch, entries, Resent::Upload(self.retries.clone())).await?;
         if !landing.is_complete() {

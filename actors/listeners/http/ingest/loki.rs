@@ -1,5 +1,5 @@
-//! `POST /loki/api/v1/push`: what a Loki client hears. 204 where everything was stored; else plain text, and 400 where
-//! some records were refused and the others stored: a client does not send those again.
+//! The response to `POST /loki/api/v1/push`: 204 if all records were stored, and otherwise a plain text error. If only some records were
+//! rejected, the status is 400, which clients do not retry.
 
 use axum::body::Body;
 use axum::http::{StatusCode, header};
@@ -7,7 +7,6 @@ use axum::response::{IntoResponse, Response};
 
 use crate::listeners::ingest_handler::{IngestResultRef, failure};
 
-/// The answer to an outcome.
 pub(super) fn answer(landed: IngestResultRef<'_>) -> Response {
     let landing = match landed {
         Ok(landing) => landing,
@@ -52,7 +51,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_push_is_answered_as_loki_does() {
+    async fn push_responses_match_those_of_loki() {
         let stored = answer(Ok(&landing(Verdict::Stored, "{\"msg\":\"x\"}")));
         assert_eq!(said(stored).await, (204, String::new()));
         let (status, text) = said(answer(Ok(&landing(Verdict::Stored, "{\"msg\":\"x\"}\nbad")))).await;

@@ -1,5 +1,5 @@
-//! OTLP over HTTP and gRPC. RequestError records are a partial success, which no exporter sends again. A failure has a status that is retried
-//! only where it may pass.
+//! OTLP over HTTP and gRPC. Rejected records are reported as a partial success, which exporters do not retry. A failure gets a retryable
+//! status only if a retry may succeed.
 
 use std::convert::Infallible;
 
@@ -62,14 +62,15 @@ struct Detail {
 
 #[derive(Message)]
 struct RetryInfo {
-    /// A `Duration` of whole seconds has the form of a wrapped number.
+    /// A `Duration` of whole seconds has the same encoding as a wrapped integer.
     #[prost(message, required, tag = "1")]
     retry_delay: u64,
 }
 
 impl Exported {
     fn of(landing: &Landing) -> Self {
-        // A count of zero would make it a mere warning. How many an earlier attempt refused is not remembered.
+        // A count of zero would be read as only a warning. The number of records that an earlier attempt rejected is unknown, so it counts
+        // as one.
         let rejected_log_records =
             (landing.refusals.total() + landing.beyond.records + usize::from(landing.beyond.before)) as u64;
         Self {
@@ -81,7 +82,7 @@ impl Exported {
 }
 
 impl Status {
-    /// Some exporters retry RESOURCE_EXHAUSTED always and some never, so it is not used.
+    /// Maps an error to a gRPC status. RESOURCE_EXHAUSTED is not used, because some exporters always retry it and others never do.
     fn of(refused: &RequestError) -> Self {
         const INVALID_ARGUMENT: i32 = 3;
         const PERMISSION_DENIED: i32 = 7;
@@ -115,11 +116,11 @@ pub(super) fn read_call(head: &Parts, who: &Identity) -> Result<Content, Request
     content(head, who, BodyKind::OtlpGrpc, preset(head, &[])?)
 }
 
-/// In the encoding of the request.
+/// Responds in the encoding of the request.
 pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
     let outcome = outcome(landed).map(Exported::of);
     let status = outcome.as_ref().map_or_else(|refused| refused.status, |_| StatusCode::OK);
-    // Exporters do not send again after 408.
+    // Exporters do not retry a 408.
     let status = if status == StatusCode::REQUEST_TIMEOUT { StatusCode::SERVICE_UNAVAILABLE } else { status };
     let outcome = outcome.map_err(|refused| Status::of(&refused));
     if kind(head) == Ok(BodyKind::OtlpProtobuf) {
@@ -136,14 +137,18 @@ pub(super) fn answer(head: &Parts, landed: IngestResultRef<'_>) -> Response {
     answer_json(status, &body)
 }
 
-/// A call that fails is answered with headers alone. One that succeeds has its message, and its status behind that.
+/// Builds a gRPC response. A failure has only headers. A success has a message, followed by the status in the trailers.
 pub(super) fn answer_call(_: &Parts, landed: IngestResultRef<'_>) -> Response {
     let usual = [("content-type", "application/grpc"), ("grpc-accept-encoding", "gzip,deflate,zstd,snappy")];
     let refused = match outcome(landed) {
         Ok(landing) => {
             let message = Exported::of(landing).encode_to_vec();
-            let framed =
-                [&[0][..], &u32::try_from(message.len()).expect("a few lines").to_be_bytes(), &message].concat();
+            let framed = [
+                &[0][..],
+                &u32::try_from(message.len()).expect("the message is only a few lines long").to_be_bytes(),
+                &message,
+            ]
+            .concat();
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", HeaderValue::from(0));
             let frames = [Frame::data(Bytes::from(framed)), Frame::trailers(trailers)].map(Ok::<_, Infallible>);

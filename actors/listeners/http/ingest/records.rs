@@ -1,11 +1,12 @@
-//! `POST /api/v1/records`: the native way in, JSON or text. All or nothing, unless `?partial=true` asks for what can be stored.
+//! `POST /api/v1/records`: the native ingest API, for JSON or text. A request is stored completely or not at all, unless it has
+//! `?partial=true`.
 //!
 //! ```text
 //! {"accepted": 2, "refused_count": 1, "refused": [{"line": 3, "column": 9, "reason": "malformed", "why": "..."}], "error": "..."}
 //! ```
 //!
-//! 200 where something or everything was stored, else the status that says why not, with `error`. `times_not_understood` counts records
-//! that were stored with the time of intake; the one that they came with is among their fields.
+//! The status is 200 if any records were stored. Otherwise it is an error status, and `error` is set. `times_not_understood` counts the
+//! records whose timestamp could not be parsed. They are stored with their arrival time, and keep the original timestamp as a field.
 
 use axum::http::{StatusCode, request};
 use axum::response::Response;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use crate::listeners::http::common::response::json;
 use crate::listeners::ingest_handler::{IngestResultRef, TOO_MANY_STREAMS, failure};
 
-/// Whether the request may be stored in part.
+/// Returns true if the URL allows partial success.
 pub(super) fn stores_a_part(head: &request::Parts) -> bool {
     head.uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "partial=true" || pair == "partial"))
 }
@@ -55,7 +56,6 @@ impl From<&Refusal> for Line {
     }
 }
 
-/// The answer to an outcome.
 pub(super) fn answer(landed: IngestResultRef<'_>) -> Response {
     let landing = match landed {
         Ok(landing) => landing,
@@ -64,7 +64,7 @@ pub(super) fn answer(landed: IngestResultRef<'_>) -> Response {
     let (status, error) = match failure(&landing.verdict) {
         Some((status, why)) => (status, Some(why)),
         None if landing.accepted == 0 && landing.refused().is_some() => {
-            (StatusCode::BAD_REQUEST, Some("nothing was stored: lines were refused".to_owned()))
+            (StatusCode::BAD_REQUEST, Some("nothing was stored because some lines were rejected".to_owned()))
         }
         None => (StatusCode::OK, None),
     };
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_names_line_and_column() {
+    async fn a_rejection_reports_its_line_and_column() {
         let (status, report) = said(Verdict::Stored, 0, "{\"msg\":\"x\"}\n{\"msg\":x}").await;
         assert_eq!((status, &report["accepted"], &report["refused_count"]), (400, &0.into(), &1.into()));
         assert_eq!((&report["refused"][0]["line"], &report["refused"][0]["column"]), (&2.into(), &8.into()));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_stored_is_counted() {
+    async fn the_response_counts_the_stored_records() {
         let (status, report) = said(Verdict::Stored, 1, "{\"msg\":\"x\"}\nbad").await;
         assert_eq!((status, &report["accepted"], &report["refused_count"]), (200, &1.into(), &1.into()));
         assert_eq!(report.get("error"), None);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_stored_only_where_the_query_asks_for_it() {
+    fn partial_success_needs_the_query_parameter() {
         let asks = |uri: &str| stores_a_part(&Request::builder().uri(uri).body(()).unwrap().into_parts().0);
         assert!(asks("/api/v1/records?x=1&partial=true"));
         assert!(!asks("/api/v1/records?partial=false"));

@@ -12,15 +12,14 @@ use crate::listeners::http::common::headers::{header_text, named_tenant};
 use crate::listeners::http::common::params::Params;
 use crate::listeners::port::PortSettings;
 
-/// Names fields that become labels, where a client takes no parameter in its address.
+/// Lists the fields to turn into labels, for clients that cannot add URL parameters.
 const LABELS_HEADER: &str = "x-millpond-labels";
-/// The client's own key.
 const KEY_HEADER: &str = "idempotency-key";
-/// Turn off the rule that an equal body is a retry.
+/// The header and the parameter that can turn off deduplication of identical bodies.
 const DEDUP_HEADER: &str = "x-millpond-dedup";
 const DEDUP_PARAMETER: &str = "dedup";
 
-/// What the headers say of the body of a client.
+/// Describes a body whose format is determined by its `Content-Type`.
 pub(super) fn sent(
     head: &request::Parts,
     identity: &Identity,
@@ -32,7 +31,7 @@ pub(super) fn sent(
     sent_as(head, identity, (kind, header::CONTENT_ENCODING.as_str()), partial, Preset { lenient, ..Preset::default() })
 }
 
-/// The same where the kind is known, and the header that names the encoding.
+/// Describes a body of a known format. `encoding` is the name of the header that gives its compression.
 fn sent_as(
     head: &request::Parts,
     identity: &Identity,
@@ -52,16 +51,16 @@ fn sent_as(
     })
 }
 
-/// The same of a body with records of a backup: its key is 32 hexadecimal digits, and it must have one.
+/// Describes a body of records from a backup. It must have an idempotency key of 32 hexadecimal digits.
 pub(super) fn restored(headers: &HeaderMap) -> Result<Content, RequestError> {
     let key = header_text(headers, KEY_HEADER)?.filter(|key| key.len() == 32);
     let key = key.and_then(|key| u128::from_str_radix(key, 16).ok());
-    let why = "a request to restore has an Idempotency-Key of 32 hexadecimal digits";
+    let why = "a restore request needs an Idempotency-Key of 32 hexadecimal digits";
     let key = key.ok_or_else(|| RequestError::new(StatusCode::BAD_REQUEST, why))?;
     Ok(Content::Restored { key: Key(key) })
 }
 
-/// Whether an equal body is a retry. The URL goes before the header, and both before the listener's setting.
+/// Returns true if an identical body is treated as a retry. The URL overrides the header, and both override the listener's setting.
 fn dedups(head: &request::Parts) -> Result<bool, RequestError> {
     let query = head.uri.query().filter(|query| query.contains(DEDUP_PARAMETER));
     let of_url = switch(DEDUP_PARAMETER, Params::of_url(query)?.get(DEDUP_PARAMETER))?;
@@ -82,13 +81,13 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, RequestError> 
     match header_text(headers, KEY_HEADER)? {
         Some(key) if key.is_empty() || key.len() > limits::IDEMPOTENCY_KEY_BYTES_MAX => {
             let most = limits::IDEMPOTENCY_KEY_BYTES_MAX;
-            Err(RequestError::new(StatusCode::BAD_REQUEST, format!("an Idempotency-Key has 1 to {most} bytes")))
+            Err(RequestError::new(StatusCode::BAD_REQUEST, format!("an Idempotency-Key must have 1 to {most} bytes")))
         }
         key => Ok(key.map(str::to_owned)),
     }
 }
 
-/// What the address and the headers say of all records: these parameters, and `labels`.
+/// Reads the defaults for all records of a request: the given URL parameters, and the `labels` parameter or header.
 pub(super) fn preset(head: &request::Parts, parameters: &[&'static str]) -> Result<Preset, RequestError> {
     let params = Params::of_url(head.uri.query())?;
     let labels = params.get("labels").or(header_text(&head.headers, LABELS_HEADER)?).unwrap_or_default();
@@ -97,14 +96,14 @@ pub(super) fn preset(head: &request::Parts, parameters: &[&'static str]) -> Resu
     if labels.len() > limits::LABELS_MAX {
         return Err(RequestError::new(
             StatusCode::BAD_REQUEST,
-            format!("`labels` names more than {} fields", limits::LABELS_MAX),
+            format!("`labels` lists more than {} fields", limits::LABELS_MAX),
         ));
     }
     let values = parameters.iter().filter_map(|name| Some((*name, params.get(name)?.into()))).collect();
     Ok(Preset { values, labels, ..Preset::default() })
 }
 
-/// A body of this kind, of which what is good is stored.
+/// Describes a body of a known format, with partial success allowed.
 pub(super) fn content(
     head: &request::Parts,
     who: &Identity,
@@ -141,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_say_who_sends_what() {
+    fn headers_determine_tenant_format_and_key() {
         let pairs = [
             ("content-type", "application/json"),
             ("content-encoding", "gzip"),
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_body_needs_the_key_that_its_content_has() {
+    fn a_restore_request_needs_a_hexadecimal_key() {
         let key = format!("{:032x}", 7);
         assert_eq!(restored(&headers(&[("idempotency-key", &key)])), Ok(Content::Restored { key: Key(7) }));
         for bad in ["7", "", &key.replace('7', "x"), &format!("{key}0")] {
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_that_make_no_sense_are_refused() {
+    fn invalid_headers_are_rejected() {
         let json = ("content-type", "application/json");
         assert_eq!(status(&[json]), 0);
         assert_eq!(status(&[]), 400);

@@ -1,5 +1,4 @@
-//! What clients of Splunk's collector hear. A request is answered once it is stored, so every `ackId` that was given out is acknowledged,
-//! by any node.
+//! The Splunk HTTP Event Collector API. A response is sent only after the records are stored, so any node can acknowledge any `ackId`.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -26,7 +25,7 @@ pub(super) const HEALTH: &[&str] = &["/services/collector/health", "/services/co
 
 const PARAMETERS: [&str; 4] = ["host", "index", "source", "sourcetype"];
 
-/// Splunk's codes.
+/// Splunk's status codes.
 #[derive(Clone, Copy)]
 enum Code {
     Success = 0,
@@ -78,7 +77,7 @@ fn stored(head: &Parts, landing: &Landing) -> Response {
     let mut body = said(Code::Success, "Success");
     let in_address = Params::of_url(head.uri.query()).is_ok_and(|params| params.get("channel").is_some());
     if in_address || head.headers.contains_key("x-splunk-request-channel") {
-        // Drawn and not counted, since a channel may send to several nodes. Some clients hold it in 31 bits.
+        // Random instead of sequential, because a channel may send to several nodes. Some clients store it in 31 bits.
         body["ackId"] = (RandomState::new().hash_one(()) >> 33).into();
     }
     answer_json(StatusCode::OK, &body)
@@ -94,7 +93,7 @@ pub(super) fn acks(head: &Parts, body: &[u8], _: &IngestHandler) -> Response {
         acks: Vec<u64>,
     }
     let Ok(Asked { acks }) = serde_json::from_slice(body) else {
-        return failure(head, &RequestError::new(StatusCode::BAD_REQUEST, "a body such as {\"acks\":[7]} is expected"));
+        return failure(head, &RequestError::new(StatusCode::BAD_REQUEST, "expected a body such as {\"acks\":[7]}"));
     };
     answer_json(StatusCode::OK, &json!({ "acks": acks.into_iter().map(|id| (id, true)).collect::<BTreeMap<_, _>>() }))
 }

@@ -22,7 +22,7 @@ pub(super) fn routes(gate: QueryGate) -> Routes {
         .build()
 }
 
-/// The direction of a request: backward by default.
+/// Parses `direction`, which defaults to backward.
 fn direction(params: &Params) -> Result<Direction, QueryError> {
     match params.get("direction").map(str::to_ascii_lowercase).as_deref() {
         None | Some("backward") => Ok(Direction::Backward),
@@ -39,7 +39,7 @@ async fn query_range(gate: QueryGate, request: Request) -> Response {
     answer(&gate, RANGE, request, |asked| {
         let (start, end) = asked.range(RANGE_DEFAULT)?;
         if let Some(value) = asked.params.get("interval") {
-            let expected = "no interval: every record is answered up to the limit".to_owned();
+            let expected = "no interval, because all records up to the limit are returned".to_owned();
             return Err(QueryError::Parameter { name: "interval".to_owned(), value: value.to_owned(), expected });
         }
         let step = asked.params.get("step").map(|text| parse_duration("step", text)).transpose()?;

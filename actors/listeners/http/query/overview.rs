@@ -1,8 +1,5 @@
-//! Loki's routes that tell what there is: `index/stats`, `index/volume`, `index/volume_range`, `detected_labels`,
-//! `detected_fields`, `detected_field/{name}/values`, `patterns`; and what a client asks about the node itself:
-//! `format_query`, `drilldown-limits`.
-//!
-//! As the query routes, they take GET and a form, and know nothing of what is asked.
+//! Loki's discovery routes (`index/stats`, `index/volume`, `index/volume_range`, `detected_labels`, `detected_fields`,
+//! `detected_field/{name}/values`, `patterns`) and its utility routes (`format_query`, `drilldown-limits`). They accept GET and form POST.
 
 use std::time::Duration;
 
@@ -114,13 +111,12 @@ async fn format_query(_: QueryGate, request: Request) -> Result<Response, Reques
     Ok(answer_json(StatusCode::OK, &json!({ "status": "success", "data": formatted })))
 }
 
-/// A duration as Loki's clients read it.
+/// Formats a duration for Loki clients.
 fn duration(duration: Duration) -> String {
     format!("{}s", duration.as_secs())
 }
 
-/// What Grafana's Logs Drilldown wants to know of the node before it shows anything; bounds that Millpond does not have
-/// are `0s`, as Loki writes that there is none.
+/// Returns the limits that Grafana's Logs Drilldown reads at startup. As in Loki, `0s` means no limit.
 async fn drilldown_limits(gate: QueryGate, _: Request) -> Response {
     let site = gate.site();
     let retention = site.config.cluster.retention.policy(site.board.shards());

@@ -1,8 +1,9 @@
-//! `GET /api/v1/shards/{id}/records?from=OFFSET&limit=N&source=leader|local`: records of a shard in the order of their
-//! offsets, one JSON object a line, or with `Accept: application/json` one object with all of them. Without `from` they
-//! begin with the first that is left; an offset that retention has removed is answered with 410.
+//! `GET /api/v1/shards/{id}/records?from=OFFSET&limit=N&source=leader|local`: reads the records of a shard in offset order.
 //!
-//! The headers `x-millpond-next-offset` and `x-millpond-end-offset` say where to go on and where the shard ends.
+//! The response has one JSON object per line, or a single object if the request has `Accept: application/json`. `from` defaults to the
+//! first retained offset. An offset that retention has removed gets a 410.
+//!
+//! The header `x-millpond-next-offset` is the offset for the next request, and `x-millpond-end-offset` is the end of the shard.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -22,7 +23,6 @@ use crate::listeners::http::common::params::{Params, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
 use crate::query::{Page, QueryGate, Source};
 
-/// Records of an answer whose request does not say.
 const LIMIT_DEFAULT: u64 = 1_000;
 
 pub(super) fn routes(gate: QueryGate) -> Routes {
@@ -77,7 +77,7 @@ fn plan(params: &Params) -> Result<(OffsetQuery, Source), QueryError> {
 fn answer(page: Page, whole: bool) -> Response {
     let (shard, end) = (page.partial().shard, page.partial().end);
     let Found::Records(FoundRecords { next, .. }) = page.partial().found else {
-        let why = "the shard answered another kind of request".to_owned();
+        let why = "the shard returned the wrong kind of result".to_owned();
         return RequestError::from(QueryError::Unavailable { shard, why }).into_response();
     };
     let reply = page.answered(|partial| {

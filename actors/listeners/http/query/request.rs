@@ -23,18 +23,18 @@ use crate::listeners::http::common::headers::named_tenant;
 use crate::listeners::http::common::params::{Params, decode_segment};
 use crate::query::{QueryGate, Question, Scope};
 
-/// Says how metadata is to be shown.
+/// Selects the encoding of structured metadata in the response.
 const FLAGS_HEADER: &str = "x-loki-response-encoding-flags";
 const CATEGORIZE: &str = "categorize-labels";
-/// Kinds of queries, as they are counted.
+/// The query kinds in metrics.
 pub(super) const RANGE: &str = "range";
 pub(super) const INSTANT: &str = "instant";
-/// How far back a query looks that does not say.
+/// The default time range of a query.
 pub(super) const RANGE_DEFAULT: Duration = Duration::from_secs(3_600);
-/// How far back labels are looked for where the request does not say.
+/// The default time range of a label or series request.
 pub(super) const LABELS_RANGE_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
 
-/// What a request says besides its parameters.
+/// The tenant scope, parameters and options of a query request.
 pub(super) struct Asked {
     scope: Scope,
     encoding: Encoding,
@@ -54,7 +54,7 @@ impl Asked {
         Ok(Self { scope, encoding, params, now: gate.site().env.clock.now() })
     }
 
-    /// Start and end: by default the time before now, `since` instead of a start.
+    /// Returns the start and end time. `end` defaults to now, and `start` to `since` or `default` before the end.
     pub(super) fn range(&self, default: Duration) -> Result<(i64, i64), QueryError> {
         let end = time(&self.params, "end", self.now)?;
         let default = i64::try_from(default.as_nanos()).unwrap_or(i64::MAX);
@@ -63,20 +63,20 @@ impl Asked {
     }
 }
 
-/// Whose records a request is about, and which of their streams.
+/// Returns the tenants and streams that a request may read.
 pub(super) fn scope(gate: &QueryGate, request: &Request) -> Result<Scope, RequestError> {
     let identity = caller_identity(request)?;
     let tenant = identity.asks_of(named_tenant(request.headers())?)?;
     let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.level());
     let scope = Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen, tenant_label: false };
     if scope.has_several_tenants() && level < Level::ACCESS {
-        let why = "records of several tenants are searched once `millpond upgrade finish` was run";
+        let why = "queries across several tenants are available after `millpond upgrade finish`";
         return Err(RequestError::new(StatusCode::CONFLICT, why));
     }
     Ok(Scope { tenant_label: scope.has_several_tenants() && level >= Level::TENANT_LABEL, ..scope })
 }
 
-/// Checks a request that mentions the tenant label. During an upgrade shards do not add the label, and the answer would be wrong.
+/// Checks a request that mentions the tenant label. During an upgrade, shards do not add the label, so the result would be wrong.
 pub(super) fn require_tenant_label(scope: &Scope) -> Result<(), RequestError> {
     if scope.has_several_tenants() && !scope.tenant_label {
         let why = format!("the label `{TENANT_LABEL}` is available after `millpond upgrade finish`");
@@ -89,26 +89,26 @@ pub(super) fn time(params: &Params, name: &str, default: i64) -> Result<i64, Que
     params.get(name).map_or(Ok(default), |text| parse_time(name, text))
 }
 
-/// How a client wants to see metadata.
+/// Returns the metadata encoding that the client requested.
 pub(super) fn encoding(headers: &HeaderMap) -> Encoding {
     let flags = headers.get_all(FLAGS_HEADER).iter().filter_map(|value| value.to_str().ok());
     let categorize = flags.flat_map(|flags| flags.split(',')).any(|flag| flag.trim() == CATEGORIZE);
     if categorize { Encoding::Categorized } else { Encoding::Folded }
 }
 
-/// The query of a request; an empty one is refused as such.
+/// Returns the `query` parameter. A missing one is returned as empty, which the parser rejects.
 pub(super) fn text(params: &Params) -> &str {
     params.get("query").unwrap_or("")
 }
 
-/// The selectors of a request; none where one of them is `{}`, which clients send before anything is chosen: it selects
-/// every stream.
+/// Returns the stream selectors of a request. Returns none if one of them is `{}`, which selects every stream and which clients send before
+/// the user has chosen a label.
 pub(super) fn selectors<'a>(params: &'a Params, names: &[&str]) -> Vec<&'a str> {
     let selects_all = |text: &str| text.chars().filter(|c| !c.is_whitespace()).eq("{}".chars());
     if params.all(names).any(selects_all) { Vec::new() } else { params.all(names).collect() }
 }
 
-/// Counts a request that nobody waits for any more, as Nginx and Loki name it.
+/// Records a query's metrics when dropped. If the client disconnected first, the status is 499, as in Nginx and Loki.
 struct Leaving<'a> {
     gate: &'a QueryGate,
     kind: &'static str,
@@ -124,7 +124,7 @@ impl Drop for Leaving<'_> {
     }
 }
 
-/// Asks what `plan` makes of a request, and counts what came of it.
+/// Builds a query with `plan`, runs it, and records its metrics.
 pub(super) async fn answer(
     gate: &QueryGate,
     kind: &'static str,
@@ -136,7 +136,7 @@ pub(super) async fn answer(
         let asked = Asked::of(gate, request).await?;
         let query = plan(&asked)?;
         let partial = asked.params.flag("partial")?;
-        // The other answers have no place for it.
+        // The other response formats have no field for an explanation.
         let explain = matches!(kind, RANGE | INSTANT) && asked.params.flag("explain")?;
         if explain && asked.scope.is_narrowed() {
             return Err(AccessError::Narrowed { name: asked.scope.who.to_string() }.into());
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_may_be_asked_again_and_a_mistake_may_not() {
+    fn only_transient_errors_have_retry_after() {
         let shard = millpond::id::ShardId(1);
         let unavailable = QueryError::Unavailable { shard, why: "no leader is known".into() };
         let response = RequestError::from(unavailable).into_response();

@@ -1,5 +1,7 @@
-//! An answer as the body of a response: what fits one piece is sent whole, with its length; the rest is written as the client
-//! takes it. A client that takes nothing for too long loses its answer, and never gets one that only looks whole.
+//! Streams a query result as a response body.
+//!
+//! A result that fits in one chunk is sent with its length. A larger one is encoded as the client reads it. If the client stops reading for
+//! too long, the body fails, so a truncated result never looks complete.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +16,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::query::{Reply, Rest};
 
-/// The body of an answer.
 pub(super) fn body(reply: Reply) -> Body {
     let Some(rest) = reply.rest else { return Body::from(reply.first) };
     let taken = Instant::now();
@@ -23,12 +24,12 @@ pub(super) fn body(reply: Reply) -> Body {
     Body::new(Pieces { sending, watch })
 }
 
-/// An answer that is being sent.
+/// The unsent part of a result.
 struct Sending {
     first: Option<Bytes>,
-    /// None once the reader was too slow.
+    /// `None` once the client has timed out.
     rest: Option<Rest>,
-    /// When the reader last took a piece.
+    /// The time at which the client last read a chunk.
     taken: Instant,
 }
 
@@ -36,7 +37,7 @@ fn locked(sending: &Mutex<Sending>) -> MutexGuard<'_, Sending> {
     sending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lets go of an answer whose reader takes nothing of it, sooner where others wait for its memory.
+/// Frees a result that its client is not reading. The timeout is shorter if other queries are waiting for memory.
 async fn watch(sending: Arc<Mutex<Sending>>) {
     loop {
         let slow_at = {
@@ -45,18 +46,18 @@ async fn watch(sending: Arc<Mutex<Sending>>) {
             let patience =
                 if rest.is_in_demand() { limits::ANSWER_SLOW_AFTER_SHORT } else { limits::ANSWER_SLOW_AFTER };
             if sending.taken.elapsed() >= patience {
-                tracing::warn!(?patience, "the reader of an answer took nothing of it for too long and is cut off");
+                tracing::warn!(?patience, "disconnecting a client that stopped reading its query result");
                 (sending.first, sending.rest) = (None, None);
                 return;
             }
             sending.taken + patience
         };
-        // Others may come to wait meanwhile.
+        // Wake up early, because other queries may start waiting for memory.
         sleep_until(slow_at.min(Instant::now() + limits::ANSWER_SLOW_AFTER_SHORT)).await;
     }
 }
 
-/// The pieces of an answer.
+/// A response body that yields the chunks of a result.
 struct Pieces {
     sending: Arc<Mutex<Sending>>,
     watch: JoinHandle<()>,
@@ -69,9 +70,9 @@ impl Drop for Pieces {
     }
 }
 
-/// The reader was too slow: the connection ends without the end of the answer.
+/// Aborts the connection of a client that stopped reading.
 #[derive(Debug, thiserror::Error)]
-#[error("the reader took nothing of the answer for too long")]
+#[error("the client stopped reading the query result")]
 struct TooSlow;
 
 impl hyper::body::Body for Pieces {

@@ -1,4 +1,4 @@
-//! `GET /loki/api/v1/tail`: a log query over a WebSocket, one JSON frame for each piece of it. Nothing is left out.
+//! `GET /loki/api/v1/tail`: follows a log query over a WebSocket, with one JSON frame per batch. No records are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +23,9 @@ use crate::listeners::http::websocket::PendingWebSocket;
 use crate::metrics::Metrics;
 use crate::query::{QueryGate, TailQuestion};
 
-/// How far back a tail begins that does not say.
+/// The default start of a tail, as a duration before now.
 const START_DEFAULT: Duration = Duration::from_secs(3_600);
-/// The most that Loki lets a client ask a tail to lag behind; Millpond has no need to lag at all.
+/// Loki's maximum for `delay_for`. Millpond validates the parameter but needs no delay.
 const DELAY_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn routes(gate: QueryGate) -> Routes {
@@ -44,7 +44,7 @@ async fn tail(gate: QueryGate, mut request: Request) -> Result<Response, Request
     Ok(opening.send(frames.boxed(), Counted(Arc::clone(&gate.site().metrics))))
 }
 
-/// A tail counts as open until this is dropped.
+/// Counts a tail as open in the metrics until dropped.
 struct Counted(Arc<Metrics>);
 
 impl Drop for Counted {
@@ -56,7 +56,7 @@ impl Drop for Counted {
 fn question(gate: &QueryGate, request: &Request) -> Result<TailQuestion, RequestError> {
     let params = Params::of_url(request.uri().query())?;
     let Expr::Logs(logs) = plan::parse(text(&params))? else {
-        return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail follows a log query, not a metric query"));
+        return Err(RequestError::new(StatusCode::BAD_REQUEST, "a tail needs a log query, not a metric query"));
     };
     let now = gate.site().env.clock.now();
     let back = i64::try_from(START_DEFAULT.as_nanos()).unwrap_or(i64::MAX);

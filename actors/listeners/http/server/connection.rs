@@ -1,5 +1,5 @@
-//! One HTTP connection: TLS where the client speaks it, and hyper's protocol over a socket that two can hold, so that a client
-//! too slow for hyper still hears why it is cut off. It does not know routes.
+//! Serves one HTTP connection: negotiates TLS and the HTTP version, and runs hyper. The socket is shared with hyper, so that a client that
+//! times out can still be sent the reason.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,20 +25,20 @@ use super::socket::{ClientSocket, SharedSocket, Slot};
 use crate::listeners::http::auth::ConnectionInfo;
 use crate::tls::{self, Tls, Wire};
 
-/// What a client hears that does not finish its headers in time.
+/// The response to a client that does not finish its headers in time.
 const TOO_SLOW: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 41\r\n\r\n\
 the headers did not arrive within 10 s.\r\n";
-/// What a client hears that does not speak TLS where everybody must.
+/// The response to a plaintext client if TLS is mandatory.
 const SPEAKS_PLAIN: &[u8] =
-    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 60\r\n\r\n\
-this node speaks TLS alone: write https:// instead of http\r\n";
+    b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\ncontent-length: 61\r\n\r\n\
+this node accepts only TLS: use https:// instead of http://\r\n";
 
-/// The first bytes of HTTP/2 without TLS, as gRPC speaks it.
+/// The start of the HTTP/2 preface, which gRPC clients send without TLS.
 const HTTP2_BEGINS: &[u8; 3] = b"PRI";
 
 impl ClientSocket {
-    /// Greets the client in TLS where it speaks that, and says whether it speaks HTTP/2; `None` where that was the end of the connection.
+    /// Performs the TLS handshake if the client starts one. Returns the connection and whether it uses HTTP/2, or `None` if it has ended.
     async fn greet(
         &self,
         stream: SharedSocket,
@@ -47,7 +47,7 @@ impl ClientSocket {
         closing: &mut watch::Receiver<bool>,
     ) -> Option<(Wire<SharedSocket>, bool)> {
         let tls = tls.filter(|tls| tls.of_clients() != TlsMode::Off);
-        // A client that is refused may be gone before its address can be read.
+        // Read the address first, because a rejected client may disconnect immediately.
         let from = self.socket().peer_addr().ok().map(|from| from.ip());
         let greeting = async {
             let mut first = [0; HTTP2_BEGINS.len()];
@@ -59,7 +59,7 @@ impl ClientSocket {
                     let has_streams = wire.has_streams();
                     Ok((wire, has_streams))
                 }
-                Some(tls) if tls.of_clients() == TlsMode::Only => Err(io::Error::other("it does not speak TLS")),
+                Some(tls) if tls.of_clients() == TlsMode::Only => Err(io::Error::other("the client does not use TLS")),
                 Some(_) | None => Ok((Wire::Plain(stream), first == *HTTP2_BEGINS)),
             }
         };
@@ -82,15 +82,16 @@ impl ClientSocket {
                 if let (Some(why), Some(from)) = (tls::refused_certificate(&error), from) {
                     entrance.record_rejected_connection("https", from, &why);
                 }
-                tracing::debug!(%error, "a client was not greeted");
+                tracing::debug!(%error, "a client handshake failed");
                 None
             }
         }
     }
 
-    /// Serves the connection until it ends, until the client leaves for another, or until the listener closes and its request
-    /// at hand is answered. The place is taken for as long as the socket is open, also by a WebSocket. Who is no sender is served by
-    /// other threads from then on.
+    /// Serves the connection until it ends or is evicted, or until the listener closes and the current request is complete.
+    ///
+    /// The slot stays taken while the socket is open, including by a WebSocket. After its first request that is not an ingest request, the
+    /// connection moves to the `others` runtime.
     pub(super) async fn serve(
         self: Arc<Self>,
         said: OwnedReadHalf,
@@ -125,12 +126,14 @@ impl ClientSocket {
         if has_streams {
             let connection = http2::Builder::new(TokioExecutor::new())
                 .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
-                .max_header_list_size(2 * u32::try_from(limits::HEADER_BYTES_MAX).expect("some KiB"))
+                .max_header_list_size(
+                    2 * u32::try_from(limits::HEADER_BYTES_MAX).expect("the header limit is a few KiB"),
+                )
                 .serve_connection(TokioIo::new(wire), service);
             return self.see_through(Box::pin(connection), served).await;
         }
         let connection = http1::Builder::new()
-            // hyper counts the time between two requests as well.
+            // hyper's timeout would include the idle time between requests.
             .header_read_timeout(None)
             .max_buf_size(2 * limits::HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(wire), service)
@@ -138,7 +141,7 @@ impl ClientSocket {
         self.see_through(Box::pin(connection), served).await;
     }
 
-    /// Serves the connection to its end, on other threads once its client is no sender.
+    /// Runs the connection to its end, and moves it to the `others` runtime when it sends a request that is not an ingest request.
     async fn see_through<C: Connection + Send + 'static>(self: Arc<Self>, mut connection: Pin<Box<C>>, served: Served) {
         let Served { mut closing, others, accepted } = served;
         tokio::select! {
@@ -151,10 +154,10 @@ impl ClientSocket {
         });
     }
 
-    /// Serves the connection to its end. May be left and begun again.
+    /// Runs the connection to its end. The future may be dropped and the method called again.
     async fn attend<C: Connection>(&self, mut connection: Pin<&mut C>, closing: &mut watch::Receiver<bool>) {
         tokio::select! {
-            // What breaks a connection was the client's to notice.
+            // Ignore connection errors, which the client sees anyway.
             _ = connection.as_mut() => {}
             () = closed(closing) => {
                 connection.as_mut().wind_down();
@@ -162,7 +165,7 @@ impl ClientSocket {
             }
             () = self.leaves() => self.refuse(),
             overstay = self.progress.overstays() => {
-                // Who has asked for nothing would take any word for the answer to what it asks next.
+                // Send nothing to an idle client, which would take it as the response to its next request.
                 if overstay == Overstay::Slow {
                     self.say(TOO_SLOW);
                 }
@@ -171,7 +174,7 @@ impl ClientSocket {
     }
 }
 
-/// HTTP/2 names the host in the address of a request; whoever judges it looks into the headers.
+/// Copies the authority of an HTTP/2 request into the `Host` header, where the host and origin checks read it.
 fn name_host(request: &mut hyper::Request<Incoming>) {
     let Some(authority) = request.uri().authority().filter(|_| !request.headers().contains_key(header::HOST)) else {
         return;
@@ -181,9 +184,9 @@ fn name_host(request: &mut hyper::Request<Incoming>) {
     }
 }
 
-/// A connection of either version of HTTP.
+/// An HTTP/1 or HTTP/2 connection.
 trait Connection: Future<Output = hyper::Result<()>> {
-    /// Has it end once the requests at hand are answered.
+    /// Closes the connection once its current requests are complete.
     fn wind_down(self: Pin<&mut Self>);
 }
 
@@ -206,24 +209,24 @@ where
     }
 }
 
-/// How long a connection is served, and where.
+/// The shutdown signal, the runtime and the accept slot of a connection.
 struct Served {
     closing: watch::Receiver<bool>,
     others: Handle,
     accepted: Slot,
 }
 
-/// What a client takes while it is served.
+/// The slots that a connection holds.
 #[derive(Debug)]
 pub(super) struct Taken {
-    /// Of the connections that were accepted, until it is served to its end.
+    /// Counts it as accepted, until hyper has finished with it.
     pub(super) accepted: Slot,
-    /// Of those that are served, for as long as the socket is open.
+    /// Counts it as served, while the socket is open.
     pub(super) place: Slot,
 }
 
 /// Waits until the node stops.
 async fn closed(closing: &mut watch::Receiver<bool>) {
-    // A sender that is gone has stopped as well.
+    // A dropped sender also means that the node is stopping.
     drop(closing.wait_for(|closing| *closing).await);
 }

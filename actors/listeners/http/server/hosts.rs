@@ -1,9 +1,8 @@
-//! Under which names a node answers.
+//! Prevents DNS rebinding. The `Host` header must be an IP address, `localhost`, or a known name of this node or its cluster.
 //!
-//! A browser lets a page read whatever has the same name as the page. Who owns a name may point it at this node once the page is
-//! there, and the page reads the node as if it were its own site. So a request counts only under a name that is the node's, or
-//! under an address, which nobody can point elsewhere. This holds for reads as well. Without a name there is no page: health
-//! checks of HTTP/1.0 pass.
+//! Otherwise the owner of a domain could point it at this node after a page has loaded, and the page could read the node as its own origin.
+//! The check therefore applies to reads too. A request without `Host`, such as an HTTP/1.0 health check, is not from a browser and is
+//! allowed.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +13,7 @@ use crate::board::Board;
 use crate::listeners::error::RequestError;
 use crate::site::Site;
 
-/// The names of a node and of its cluster.
+/// The host names of a node and its cluster.
 #[derive(Debug)]
 pub(super) struct AllowedHosts {
     configured: BTreeSet<Host>,
@@ -22,7 +21,6 @@ pub(super) struct AllowedHosts {
 }
 
 impl AllowedHosts {
-    /// Those that the configuration of a node has, and those that its cluster comes to know.
     pub(super) fn new(site: &Site) -> Self {
         Self { configured: site.config.hosts(), board: site.board.clone() }
     }
@@ -34,7 +32,7 @@ impl AllowedHosts {
             || self.is_member(host)
     }
 
-    /// Whether a node has this name that joined the cluster after the files were written.
+    /// Returns true if a cluster member has this name. It may have joined after the configuration was written.
     fn is_member(&self, host: &Host) -> bool {
         let cluster = self.board.cluster().borrow().clone();
         cluster.members().iter().any(|(node, member)| {
@@ -44,12 +42,12 @@ impl AllowedHosts {
         })
     }
 
-    /// Refuses a request for a host that is not this node, nor another of its cluster.
+    /// Rejects a request whose `Host` is not allowed.
     pub(super) fn judge(&self, headers: &HeaderMap) -> Result<(), RequestError> {
         let mut named = headers.get_all(header::HOST).iter();
         let Some(value) = named.next().filter(|value| !value.is_empty()) else { return Ok(()) };
         if named.next().is_some() {
-            return Err(RequestError::new(StatusCode::BAD_REQUEST, "the header host came twice"));
+            return Err(RequestError::new(StatusCode::BAD_REQUEST, "the header host appears more than once"));
         }
         let text = String::from_utf8_lossy(value.as_bytes());
         if Authority::parse(&text).is_some_and(|asked| self.know(&asked.host)) {
@@ -75,7 +73,7 @@ mod tests {
     use crate::metrics;
 
     #[test]
-    fn a_node_that_joined_later_is_known_by_its_address() {
+    fn the_host_name_of_a_node_that_joined_later_is_allowed() {
         let board = Board::new(NodeId(1), 1, &metrics::tests::tree(false));
         let names = AllowedHosts { configured: Config::single().hosts(), board: board.clone() };
         let known = |host: &str| names.know(&Authority::parse(host).unwrap().host);

@@ -1,7 +1,7 @@
-//! `listeners/http`: accepts connections and serves them.
+//! The `listeners/http` actor, which accepts HTTP connections and spawns a task for each.
 //!
-//! Parent: `listeners`. It owns the listening socket, which survives its restarts, as do the places. A restart cuts no
-//! connection that is being served. It receives nothing but its own accept outcomes.
+//! Its parent is `listeners`. The listening sockets, the connection slots and open connections survive a restart of the actor. It receives
+//! messages only from its own accept loops.
 
 use std::sync::Arc;
 
@@ -22,46 +22,37 @@ use crate::listeners::port::{Port, PortSettings};
 use crate::supervision::{Actor, ActorError, Own};
 use crate::tls::Tls;
 
-/// What the listener is told.
 #[derive(Debug)]
 pub enum HttpMessage {
-    /// Somebody connected, and counts as long as the connection is served. With it the settings of its port.
+    /// A new connection, with its accept slot and the settings of its port.
     Accepted(TcpStream, Slot, PortSettings),
 }
 
-/// Accepts HTTP connections.
 #[derive(Debug)]
 pub struct HttpListener;
 
-/// Where clients come in, and who serves them.
+/// The bound sockets of a node, and the resources for serving them.
 #[derive(Clone, Debug)]
 pub struct Listening {
-    /// The listening socket.
+    /// The main HTTP socket.
     pub socket: Arc<TcpListener>,
-    /// Further ports.
+    /// The extra ports from `[[listeners]]`.
     pub ports: Vec<Port>,
-    /// The threads for them.
     pub threads: Threads,
-    /// What TLS is spoken with, where it is.
     pub tls: Option<Tls>,
-    /// By what the admin key of this node is known; none where nobody is asked who he is.
+    /// The hash of this node's admin key, or `None` if authentication is off.
     pub admin_key: Option<TokenHash>,
 }
 
-/// What the listener starts with.
 #[derive(Clone, Debug)]
 pub struct HttpArguments {
-    /// Where clients come in.
     pub listening: Listening,
-    /// What is served.
     pub service: HttpService,
-    /// How many are served.
     pub places: ConnectionSlots,
-    /// Turns true when the node stops.
+    /// Becomes true when the node stops.
     pub closing: watch::Receiver<bool>,
 }
 
-/// The state of the listener.
 #[derive(Debug)]
 pub struct HttpState {
     threads: Threads,
@@ -70,7 +61,7 @@ pub struct HttpState {
     places: ConnectionSlots,
     closing: watch::Receiver<bool>,
     accepting: JoinHandle<()>,
-    /// When the log last said that places ran out.
+    /// The time of the last warning that all slots are taken.
     complained: Option<Instant>,
 }
 
@@ -96,7 +87,7 @@ impl Actor for HttpListener {
 
     async fn post_stop(&self, _: &Own<HttpMessage>, state: &mut HttpState) -> Result<(), ActorError> {
         state.accepting.abort();
-        // Requests at hand are answered; who takes longer is cut off.
+        // Let current requests finish, up to a timeout.
         state.places.all_left(limits::CLOSE_WAIT).await;
         Ok(())
     }
@@ -126,10 +117,12 @@ impl Actor for HttpListener {
 }
 
 impl HttpState {
-    /// Says that places ran out, but not for each client that comes then.
+    /// Logs a rate-limited warning that all slots are taken.
     fn complain(&mut self) {
         if self.complained.is_none_or(|last| last.elapsed() >= limits::CROWDED_LOG_EVERY) {
-            tracing::warn!("limits.connections_max is reached: only operators are served until connections end");
+            tracing::warn!(
+                "limits.connections_max is reached: new connections are served only admin routes until others close"
+            );
             self.complained = Some(Instant::now());
         }
     }
@@ -140,9 +133,9 @@ async fn accept((socket, port): (Arc<TcpListener>, PortSettings), places: Connec
         let accepted = places.accept().await;
         let message = match socket.accept().await {
             Ok((stream, _)) => HttpMessage::Accepted(stream, accepted, port.clone()),
-            // Out of descriptors, or a client that left in between: neither breaks the socket.
+            // The process is out of file descriptors, or the client has already disconnected. The socket stays usable.
             Err(error) => {
-                tracing::warn!(%error, "a connection was not accepted");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(limits::ACCEPT_RETRY).await;
                 continue;
             }

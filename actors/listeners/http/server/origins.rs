@@ -1,11 +1,10 @@
-//! Which web pages may use a node.
+//! CORS and CSRF protection.
 //!
-//! A browser sends what any page asks it to send, also to a node on loopback, and says in `Origin` whose page it is. The node's
-//! own pages may do everything. Pages of `allowed_origins` may send records, and read what becomes of that. Others change
-//! nothing and open no WebSocket; what else they ask for is answered, but without the headers that would let them read it.
+//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in `Origin`. The node's own page
+//! may do everything. Pages from `allowed_origins` may send records and read the responses. Other pages cannot change anything or open a
+//! WebSocket. Their remaining requests are served, but without the CORS headers that would let them read the response.
 //!
-//! Who is no page sends no `Origin`, and passes. Of pages more is asked: a type that a browser does not send to another site
-//! before it has asked there.
+//! A request without `Origin` is not from a page, and is allowed. A page must also use a content type that requires a CORS preflight.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -19,42 +18,42 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::RouteClass;
 
-/// What a browser sends to another site unasked.
+/// The content types that a browser sends cross-origin without a preflight.
 const SENT_UNASKED: [&str; 4] = ["", FORM, "multipart/form-data", "text/plain"];
-/// What `curl` and others say of a body of which they were told nothing.
+/// The default content type of `curl` and similar tools.
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
-/// Of an answer to a page of another site: what it may read besides the body.
+/// The response headers that a cross-origin page may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-shards");
 
-/// The pages that may use a group of routes.
+/// The origins that may use one class of routes.
 #[derive(Debug)]
 pub(super) struct OriginPolicy {
     class: RouteClass,
     allowed: Vec<Origin>,
 }
 
-/// Whose a request is.
+/// The source of a request, judging by its `Origin`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// A program, not a page.
+    /// A client that sends no `Origin`.
     Program,
     /// A page that this node served.
     Own,
-    /// A page of a site that may send records here.
+    /// A page from `allowed_origins`.
     Allowed,
     /// Any other page.
     Foreign,
 }
 
 impl OriginPolicy {
-    /// Those that a node's configuration lets in.
     pub(super) fn new(class: RouteClass, config: &Config) -> Self {
         let allowed = if class == RouteClass::Ingest { config.node.allowed_origins.clone() } else { Vec::new() };
         Self { class, allowed }
     }
 
-    /// Refuses what a page may not do, and lets pages of allowed sites read their answers.
+    /// Rejects a request that its origin may not make, and otherwise calls `serve`. Handles preflights and adds CORS headers for allowed
+    /// origins.
     pub(super) async fn guard<F: Future<Output = Response>>(
         &self,
         request: Request,
@@ -64,13 +63,13 @@ impl OriginPolicy {
         if sender != Sender::Allowed {
             return self.pass(sender, request, serve).await;
         }
-        let origin = request.headers().get(header::ORIGIN).cloned().expect("a page has an origin");
+        let origin = request.headers().get(header::ORIGIN).cloned().expect("an allowed page has an Origin header");
         let asks_first = request.method() == Method::OPTIONS;
         let mut response =
             if asks_first { permission(request.headers()) } else { self.pass(sender, request, serve).await };
         let headers = response.headers_mut();
         headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        // `navigator.sendBeacon`, by which a page sends its last records, always sends what the browser has of credentials.
+        // `navigator.sendBeacon`, which pages use for their last records, always includes credentials.
         headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
         headers.append(header::VARY, HeaderValue::from_name(header::ORIGIN));
@@ -117,29 +116,32 @@ impl OriginPolicy {
     fn foreign(&self, headers: &HeaderMap) -> String {
         let origin = headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes).escape_ascii();
         let next = match self.class {
-            RouteClass::Ingest => "add it to `allowed_origins` in the node file if its pages shall send records",
-            RouteClass::Query | RouteClass::Admin => "if a proxy stands between, it must pass the `Host` header on",
+            RouteClass::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
+            RouteClass::Query | RouteClass::Admin => {
+                "if the node is behind a proxy, the proxy must forward the `Host` header"
+            }
         };
-        format!("pages of `{origin}` may not do this here: {next}")
+        format!("the origin `{origin}` is not allowed to make this request: {next}")
     }
 
-    /// Programs go on sending what they always could; the routes themselves judge it further.
+    /// Checks the content type of a request that changes state. Clients other than browsers get a lenient check, and the handler validates
+    /// the type further.
     fn judge_type(&self, sender: Sender, headers: &HeaderMap) -> Result<(), RequestError> {
         let media = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
         let media = media.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
         let one_of = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name.as_bytes()));
         let (fits, expected) = match (self.class, sender) {
             (RouteClass::Query, _) | (RouteClass::Ingest, Sender::Program) => return Ok(()),
-            (RouteClass::Ingest, _) => (!one_of(&SENT_UNASKED), "the type of the records, such as `application/json`"),
+            (RouteClass::Ingest, _) => (!one_of(&SENT_UNASKED), "the records' format, such as `application/json`"),
             (RouteClass::Admin, Sender::Program) => (one_of(&["", FORM, JSON]), "`application/json`"),
             (RouteClass::Admin, _) => (one_of(&[JSON]), "`application/json`"),
         };
-        let why = || format!("send it with a `Content-Type` header that says {expected}");
+        let why = || format!("set the `Content-Type` header to {expected}");
         if fits { Ok(()) } else { Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why())) }
     }
 }
 
-/// What a browser hears that asks whether a page may send. Any header will do: tracing adds some of its own.
+/// Returns the response to a CORS preflight. It allows any request header, because tracing libraries add their own.
 fn permission(asked: &HeaderMap) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;

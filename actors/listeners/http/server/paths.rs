@@ -1,7 +1,7 @@
-//! Other spellings of the ingest and query paths: with a trailing slash, and with Datadog's key.
+//! Normalizes request paths, and redacts them for the audit log.
 //!
-//! A request is rewritten before it is authenticated or routed. Every spelling therefore needs the same role, and no later step sees
-//! a key in the path.
+//! Ingest and query paths may have a trailing slash, and Datadog's may contain a key. A request is rewritten before it is authenticated or
+//! routed, so every variant needs the same role, and no later step sees a key in the path.
 
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Uri};
@@ -12,10 +12,10 @@ use crate::listeners::http::auth::DATADOG_KEY_HEADER;
 use crate::listeners::http::common::params::decode_segment;
 use crate::listeners::http::routes::{RouteClass, RouteMatch, Routes};
 
-/// Version 1 of Datadog's intake, which takes the API key as a further segment.
+/// Version 1 of Datadog's intake API, which takes the API key as an extra path segment.
 const DATADOG_INPUT: &str = "/v1/input";
 
-/// The path under which a request is served, and the key that its path contains.
+/// Returns the canonical path of a request, and the Datadog key in its path, if any.
 pub(super) fn canonical<'p>(routes: &Routes, method: &Method, path: &'p str) -> (&'p str, Option<&'p str>) {
     let trimmed = path.strip_suffix('/').unwrap_or(path);
     let key = trimmed.strip_prefix(DATADOG_INPUT).and_then(|rest| rest.strip_prefix('/'));
@@ -29,7 +29,7 @@ pub(super) fn canonical<'p>(routes: &Routes, method: &Method, path: &'p str) -> 
     (if is_alias { trimmed } else { path }, None)
 }
 
-/// Gives a request its canonical path. A key moves from the path to Datadog's header, unless that header is present.
+/// Rewrites a request to its canonical path. A key moves from the path to Datadog's header, unless that header is present.
 pub(super) fn rewrite(routes: &Routes, head: &mut Parts) {
     let (path, key) = canonical(routes, &head.method, head.uri.path());
     if path == head.uri.path() {
@@ -44,11 +44,11 @@ pub(super) fn rewrite(routes: &Routes, head: &mut Parts) {
     }
     let target = head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let mut parts = head.uri.clone().into_parts();
-    parts.path_and_query = Some(target.try_into().expect("the start of a valid path, and a valid query"));
+    parts.path_and_query = Some(target.try_into().expect("a prefix of a valid path with a valid query is valid"));
     head.uri = Uri::from_parts(parts).expect("only the path has changed");
 }
 
-/// A name from a request, unless it is long enough to be a credential in any encoding.
+/// Redacts a name that is long enough to be a credential in any encoding.
 pub(super) fn short(name: &str) -> &str {
     if name.len() <= limits::AUDIT_NAME_BYTES_MAX { name } else { REDACTED }
 }

@@ -1,4 +1,4 @@
-//! How far a client is with its requests, and whether it stays longer than it may.
+//! The header timeout and the keep-alive timeout of a connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -7,26 +7,25 @@ use std::time::Duration;
 use millpond::limits;
 use tokio::time::{Instant, sleep};
 
-/// What a client is at: between two requests, within the headers of one, or waiting for its answer.
+/// Tracks whether a connection is idle, sending request headers, or waiting for a response.
 #[derive(Debug)]
 pub(super) struct Progress {
     connected: Instant,
-    /// Requests whose answers have not begun.
+    /// The number of requests whose responses have not started.
     asking: AtomicUsize,
-    /// When the headers of the next request began, in milliseconds since it connected, and 1 more; 0: they have not.
+    /// The start of the next request's headers, in milliseconds since connecting plus 1, or 0 if they have not started.
     headers: AtomicU64,
-    /// When its last answer began, likewise.
+    /// The start of the last response, in milliseconds since connecting.
     answered: AtomicU64,
-    /// Whether it speaks HTTP/2, where not all that comes belongs to a request.
+    /// True for HTTP/2, where not all received bytes belong to a request.
     has_streams: AtomicBool,
 }
 
-/// How a client stays longer than it may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overstay {
-    /// The headers of its request do not end.
+    /// The request headers did not arrive in time.
     Slow,
-    /// It asks for nothing.
+    /// No request arrived within the keep-alive timeout.
     Idle,
 }
 
@@ -41,7 +40,7 @@ impl Progress {
         u64::try_from(self.connected.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Something came. Where no answer is open it belongs to headers.
+    /// Records that bytes arrived. If no request is pending, they start the next request's headers.
     pub(super) fn hears(&self) {
         if self.has_streams.load(Ordering::Relaxed) {
             return;
@@ -51,14 +50,14 @@ impl Progress {
         }
     }
 
-    /// What came so far was a handshake: it is between two requests.
+    /// Records the end of the handshake, after which the connection is idle.
     pub(super) fn greeted(&self, has_streams: bool) {
         self.has_streams.store(has_streams, Ordering::Relaxed);
         self.headers.store(0, Ordering::Relaxed);
         self.answered.store(self.now(), Ordering::Relaxed);
     }
 
-    /// Ends when the client stays longer than it may. It looks a few times a minute.
+    /// Waits until the connection times out. Wakes up a few times per minute.
     pub(super) async fn overstays(&self) -> Overstay {
         loop {
             let since = |began: u64| Duration::from_millis(self.now().saturating_sub(began));
@@ -78,7 +77,7 @@ impl Progress {
     }
 }
 
-/// A request whose answer has not begun.
+/// Marks a request as pending until it is dropped, which happens when its response starts.
 pub(super) struct Asking(Arc<Progress>);
 
 impl Asking {

@@ -33,11 +33,10 @@ use crate::listeners::port::PortSettings;
 use crate::metrics::Metrics;
 use crate::site::Site;
 
-const UNKNOWN_PATH: &str = "nothing is served at this path: records go to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records, questions to \
-/loki/api/v1/query_range; /ready, /metrics and /api/v1/status tell of this node; the web page is at /";
+const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records and queries to /loki/api/v1/query_range; \
+ /ready, /metrics and /api/v1/status describe this node; the web page is at /";
 
-const NO_FREE_SLOT: &str =
-    "this node has no more connections to spare (`limits.connections_max`): try again, or ask another node";
+const NO_FREE_SLOT: &str = "this node has reached `limits.connections_max`: retry later or use another node";
 
 /// Serves a route table. Cheap to clone.
 #[derive(Clone, Debug)]

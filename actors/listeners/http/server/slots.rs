@@ -1,9 +1,8 @@
-//! Who is served when more clients connect than there are places.
+//! Limits the number of connections, and reserves some slots for operators.
 //!
-//! Most places are for everybody. Some are kept for operators: a client that finds the others taken gets one of these, and is
-//! served the routes of operators alone. So a health check and a command get through beside any number of agents. Where these
-//! are taken as well, the client gives way that has waited longest without a word; who finds none even so is refused in
-//! words.
+//! If the normal slots are full, a client gets a reserved slot that serves only admin routes. Health checks and CLI commands therefore work
+//! however many agents are connected. If the reserved slots are full too, the oldest connection on them that has sent nothing is evicted. A
+//! client that still finds no slot gets a 503.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -15,21 +14,21 @@ use tokio::time::timeout;
 
 use super::socket::{ClientSocket, Slot};
 
-/// The places of a listener. Clones share them.
+/// The connection slots of a node. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlots {
     everybody: Arc<Semaphore>,
     operators: Arc<Semaphore>,
     operators_max: usize,
-    /// Connections that were accepted, whether or not they have a place yet.
+    /// Counts accepted connections, whether or not they have a slot yet.
     accepted: Arc<Semaphore>,
     accepted_max: u32,
-    /// Who came to the operators' places and was not asked to leave, the longest waiting first.
+    /// The connections that hold or wait for a reserved slot and have not been evicted, oldest first.
     came: VecDeque<Weak<ClientSocket>>,
 }
 
 impl ConnectionSlots {
-    /// So many places in all, and so many connections that wait for one.
+    /// Creates `most` slots in total, and lets up to `waiting` more connections wait for one.
     pub fn new(most: usize, waiting: usize) -> Self {
         let operators = (most / limits::OPERATORS_SHARE).min(limits::OPERATORS_MAX);
         let accepted = most + waiting;
@@ -38,29 +37,29 @@ impl ConnectionSlots {
             operators: Arc::new(Semaphore::new(operators)),
             operators_max: operators,
             accepted: Arc::new(Semaphore::new(accepted)),
-            accepted_max: u32::try_from(accepted).expect("a million at most"),
+            accepted_max: u32::try_from(accepted).expect("the connection limit is at most a million"),
             came: VecDeque::new(),
         }
     }
 
-    /// Waits until one more connection may be accepted.
+    /// Waits until another connection may be accepted.
     pub async fn accept(&self) -> Slot {
-        Arc::clone(&self.accepted).acquire_owned().await.expect("never closed")
+        Arc::clone(&self.accepted).acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Waits until every connection has ended, but not longer than this.
+    /// Waits until all connections have ended, or until the timeout.
     pub async fn all_left(&self, within: Duration) {
         if timeout(within, self.accepted.acquire_many(self.accepted_max)).await.is_err() {
-            tracing::warn!(waited = ?within, "clients that have not finished are cut off");
+            tracing::warn!(waited = ?within, "closing connections whose requests did not finish in time");
         }
     }
 
-    /// A place for everybody, if one is free.
+    /// Takes a normal slot if one is free.
     pub fn take(&self) -> Option<Slot> {
         Arc::clone(&self.everybody).try_acquire_owned().ok()
     }
 
-    /// A place of the operators. It comes at once, or soon after another client has left for it, or not at all.
+    /// Takes a reserved slot, evicting a silent connection if necessary. Returns `None` if no slot becomes free in time.
     pub(super) fn take_reserved(
         &mut self,
         caller: &Arc<ClientSocket>,
@@ -68,7 +67,7 @@ impl ConnectionSlots {
         let operators = Arc::clone(&self.operators);
         let patience = if self.make_room() { limits::PLACE_GIVEN_WAIT } else { limits::PLACE_WAIT };
         self.came.push_back(Arc::downgrade(caller));
-        // Taken now where it is free, so that who comes first is served first.
+        // Try immediately, so that slots are assigned in arrival order.
         let free = Arc::clone(&operators).try_acquire_owned().ok();
         async move {
             match free {
@@ -78,8 +77,9 @@ impl ConnectionSlots {
         }
     }
 
-    /// Whether one more finds a place, now or soon. Where as many came as there are places, the first who is silent is asked to leave.
-    /// Free places do not count here: somebody may be on the way to one.
+    /// Returns true if a reserved slot is free or will be soon. If there are as many claimants as slots, evicts the oldest silent one.
+    ///
+    /// This counts claimants instead of free permits, because a waiting connection may be about to take a permit.
     fn make_room(&mut self) -> bool {
         self.came.retain(|caller| caller.strong_count() > 0);
         if self.came.len() < self.operators_max {

@@ -1,4 +1,4 @@
-//! The socket of a client, which two can hold.
+//! A client's socket, shared between hyper and the code that times out or evicts the connection.
 
 use std::io;
 use std::pin::Pin;
@@ -14,34 +14,33 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::progress::Progress;
 
-/// What a client hears for whom there is no place.
+/// The response to a client for which there is no slot.
 const NO_PLACE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\ncontent-type: text/plain\r\n\
-content-length: 85\r\n\r\nthis node has no more connections to spare: `limits.connections_max` says how many.\r\n";
+content-length: 81\r\n\r\nthis node has reached `limits.connections_max`: retry later or use another node\r\n";
 
-/// A place among a bounded number, free again when it is dropped.
+/// A connection slot, released when dropped.
 pub(super) type Slot = OwnedSemaphorePermit;
 
-/// A client, as long as its socket is open.
+/// The write half of a client's socket, and the state of its connection.
 #[derive(Debug)]
 pub(super) struct ClientSocket {
     stream: OwnedWriteHalf,
-    /// Whether hyper has read anything.
+    /// True once hyper has read from the socket.
     pub(super) spoke: AtomicBool,
-    /// Whether it speaks TLS: then nothing may be written beside that.
+    /// True if the connection uses TLS, in which case no plaintext may be written.
     pub(super) speaks_tls: AtomicBool,
-    /// What it is at, and since when.
     pub(super) progress: Arc<Progress>,
-    /// Whether it was asked to leave.
+    /// Notified when the connection should give up its slot.
     asked: Notify,
-    /// Whether it asks for something else than to store records.
+    /// Notified when the client sends a request that is not an ingest request.
     pub(super) is_no_sender: Notify,
 }
 
 impl ClientSocket {
-    /// A client that has just connected, and what it will say.
-    pub fn new(stream: TcpStream) -> (Arc<Self>, OwnedReadHalf) {
-        // A peer that is gone already makes this fail; the connection then ends by itself.
+    /// Wraps a new connection, and returns its read half separately.
+    pub(super) fn new(stream: TcpStream) -> (Arc<Self>, OwnedReadHalf) {
+        // This fails if the client has already disconnected. The connection then ends by itself.
         let _ = stream.set_nodelay(true);
         let (said, stream) = stream.into_split();
         (
@@ -61,7 +60,7 @@ impl ClientSocket {
         self.stream.as_ref()
     }
 
-    /// Something was read, or the end of what it says.
+    /// Records a read. `something` is false at the end of the stream.
     pub(super) fn hears(&self, something: bool) {
         self.spoke.store(true, Ordering::Relaxed);
         if something {
@@ -69,18 +68,18 @@ impl ClientSocket {
         }
     }
 
-    /// Whether nothing has come from it yet, read or unread.
-    pub fn is_silent(&self) -> bool {
+    /// Returns true if the client has sent nothing, including bytes that are not read yet.
+    pub(super) fn is_silent(&self) -> bool {
         let waits = || matches!(recv(self.socket(), &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT), Ok((_, 1..)));
         !self.spoke.load(Ordering::Relaxed) && !waits()
     }
 
-    /// Has the connection end, unless the client says something before it hears of it.
-    pub fn ask_to_leave(&self) {
+    /// Evicts the connection, unless the client sends something before its task notices.
+    pub(super) fn ask_to_leave(&self) {
         self.asked.notify_one();
     }
 
-    /// Waits until it is asked to leave and is still silent.
+    /// Waits until the connection is evicted and is still silent.
     pub(super) async fn leaves(&self) {
         loop {
             self.asked.notified().await;
@@ -90,23 +89,23 @@ impl ClientSocket {
         }
     }
 
-    /// Tells a client that is not served why.
-    pub fn refuse(&self) {
+    /// Sends a 503 to a client that gets no slot.
+    pub(super) fn refuse(&self) {
         self.say(NO_PLACE);
     }
 
-    /// Best effort: the client may be gone.
+    /// Writes a raw response to a plaintext client. Best effort, because the client may have disconnected.
     pub(super) fn say(&self, words: &[u8]) {
         if self.speaks_tls.load(Ordering::Relaxed) {
             return;
         }
-        // What is left unread when a socket closes takes the answer with it.
+        // Closing a socket with unread data resets the connection, which would discard the response.
         let _ = recv(self.socket(), &mut [0; 4_096], RecvFlags::DONTWAIT);
         let _ = send(self.socket(), words, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     }
 }
 
-/// A client's socket behind a shared handle, and the place that it takes.
+/// The stream that hyper reads and writes. It holds the connection's slot.
 pub(super) struct SharedSocket {
     caller: Arc<ClientSocket>,
     said: OwnedReadHalf,

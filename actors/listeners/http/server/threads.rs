@@ -1,22 +1,22 @@
-//! The threads that serve clients.
+//! The runtimes that serve client connections.
 //!
-//! Thousands of senders are thousands of tasks, all ready again with each write of the log. Among them a query would wait behind
-//! all others at every step, and so would the words between two replicas. So connections have threads of their own, and whoever asks
-//! for something else than to store records is served by those of the actors from then on.
+//! Thousands of ingest connections are thousands of tasks, which all become ready after each WAL write. On a shared runtime, queries and
+//! Raft messages would wait behind them at every step. Connections therefore start on a separate runtime, and move to the actors' runtime
+//! after their first request that is not an ingest request.
 
 use std::io;
 use std::sync::Arc;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// Cheap to clone.
+/// The ingest runtime, and a handle to the actors' runtime. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Threads {
     senders: Arc<Senders>,
     others: Handle,
 }
 
-/// A runtime that can be let go of from within another: nobody waits for what still runs there.
+/// A runtime that can be dropped inside another runtime, because it does not wait for its tasks.
 #[derive(Debug)]
 struct Senders(Option<Runtime>);
 
@@ -29,21 +29,18 @@ impl Drop for Senders {
 }
 
 impl Threads {
-    /// As many for senders as the machine has cores; the others are those on which this is called.
-    ///
-    /// # Errors
-    /// When they cannot be started.
+    /// Starts the ingest runtime with one thread per CPU core. The current runtime serves all other requests.
     pub fn start() -> io::Result<Self> {
         let runtime = Builder::new_multi_thread().thread_name("clients").enable_all().build()?;
         Ok(Self { senders: Arc::new(Senders(Some(runtime))), others: Handle::current() })
     }
 
-    /// Those that serve senders, and everybody who has yet to ask for something.
+    /// Returns the runtime for ingest connections and for new connections.
     pub fn of_senders(&self) -> &Handle {
         self.senders.0.as_ref().map_or(&self.others, Runtime::handle)
     }
 
-    /// Those that serve everybody else.
+    /// Returns the runtime for all other connections.
     pub fn of_others(&self) -> &Handle {
         &self.others
     }
