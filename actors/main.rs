@@ -1,4 +1,4 @@
-//! The `millpond` binary: reads the command line and runs one command.
+//! Entry point of the `millpond` binary. Parses the command line and runs one command.
 
 mod commands;
 
@@ -16,15 +16,15 @@ use commands::{
 /// A highly available log store: three equal nodes, one binary
 #[derive(Parser, Debug)]
 #[command(name = "millpond", version, max_term_width = 120, arg_required_else_help = true)]
-#[command(after_help = r#"Start here:
-  millpond demo                                       three nodes, one killed under load
-  millpond serve                                      one node, data in ./millpond-data
-  millpond send /var/log/syslog                       store a file
-  millpond query '{service_name="syslog"} |= "error"' search it
-  millpond tail '{service_name="syslog"}'             follow it
+#[command(after_help = r#"Getting started:
+  millpond demo                                        run three nodes and kill one under load
+  millpond serve                                       run one node, with data in ./millpond-data
+  millpond send /var/log/syslog                        store a file
+  millpond query '{service_name="syslog"} |= "error"'  search it
+  millpond tail '{service_name="syslog"}'              follow it
 
-Exit codes of every command: 0 done, 1 failed, 2 wrong usage. `serve` has more, and searches with --fail-empty have those of
-grep; see their --help."#)]
+Exit codes: 0 success, 1 failure, 2 usage error. `serve` has additional codes, and queries with --fail-empty use grep's.
+See each command's --help."#)]
 struct CommandLine {
     #[command(subcommand)]
     command: Command,
@@ -64,15 +64,15 @@ fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("error: no threads to run on: {error}");
+            eprintln!("error: cannot start the async runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
     let outcome = runtime.block_on(run(command));
-    // A reader of standard input may block for ever; nothing waits for it.
+    // A read from standard input can block forever, so do not wait for background tasks.
     runtime.shutdown_background();
     outcome.unwrap_or_else(|error| {
-        // A pipe that was closed, as by `head`, is the wish of who closed it.
+        // A closed pipe, as with `| head`, is not an error.
         if is_closed_pipe(&error) {
             return ExitCode::SUCCESS;
         }

@@ -1,6 +1,6 @@
-//! Moments as people write and read them: RFC 3339, seconds or nanoseconds since the Unix epoch, and "15m ago".
+//! Parsing and formatting of timestamps (RFC 3339, or seconds or nanoseconds since the Unix epoch) and durations.
 //!
-//! All are UTC. This room asks no clock.
+//! All timestamps are UTC. This module never reads the clock.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use millpond::time::{civil_from_days, parse_rfc3339};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Nanoseconds since the Unix epoch from RFC 3339 or a number; a number below 10^12 is seconds, above it nanoseconds.
+/// Parses RFC 3339 or a number into nanoseconds since the Unix epoch. Integers below 10^12 are seconds, larger ones nanoseconds.
 pub fn parse(text: &str) -> Option<i64> {
     if let Ok(number) = text.parse::<i64>() {
         return if number.unsigned_abs() < 1_000_000_000_000 { number.checked_mul(SECOND) } else { Some(number) };
@@ -20,7 +20,7 @@ pub fn parse(text: &str) -> Option<i64> {
     parse_rfc3339(text)
 }
 
-/// `2026-11-21T03:55:00.123Z`, to the millisecond.
+/// Formats a timestamp with millisecond precision, e.g. `2026-11-21T03:55:00.123Z`.
 pub fn format(nanoseconds: i64) -> String {
     let seconds = nanoseconds.div_euclid(SECOND);
     let (year, month, day) = civil_from_days(seconds.div_euclid(86_400));
@@ -30,12 +30,9 @@ pub fn format(nanoseconds: i64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
-/// A duration such as `90s`, `15m`, `1h30m`, `7d`, `250ms`.
-///
-/// # Errors
-/// Says what was expected.
+/// Parses a non-zero duration such as `90s`, `15m`, `1h30m`, `7d` or `250ms`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let expected = || format!("`{text}` is not a duration; write for example 90s, 15m, 1h30m or 7d");
+    let expected = || format!("`{text}` is not a duration; use for example 90s, 15m, 1h30m or 7d");
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
@@ -63,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ways_to_write_a_moment_agree() {
+    fn all_timestamp_formats_parse_to_the_same_value() {
         let moment = Some(1_700_000_000 * SECOND);
         for text in
             ["1700000000", "1700000000000000000", "1700000000.0", "2023-11-14T22:13:20Z", "2023-11-15T00:13:20+02:00"]
@@ -79,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_add_up_and_nonsense_is_named() {
+    fn duration_parts_are_summed_and_invalid_durations_are_rejected() {
         assert_eq!(parse_duration("1h30m"), Ok(Duration::from_secs(5_400)));
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         for text in ["", "5", "m", "5y", "-5m", "5µ", "99999999999d"] {
@@ -89,12 +86,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_formatted_moment_parses_back_to_its_millisecond(moment in -60_000_000_000_000_000_i64..9_000_000_000_000_000_000) {
+        fn a_formatted_timestamp_round_trips_to_the_millisecond(moment in -60_000_000_000_000_000_i64..9_000_000_000_000_000_000) {
             prop_assert_eq!(parse(&format(moment)), Some(moment.div_euclid(1_000_000) * 1_000_000));
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,40}") {
+        fn parsing_arbitrary_text_does_not_panic(text in ".{0,40}") {
             let _ = parse(&text);
             let _ = parse_duration(&text);
         }

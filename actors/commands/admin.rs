@@ -1,5 +1,4 @@
-//! What the commands that change a cluster share: a request to any of several nodes, a look at the cluster, waiting for
-//! what follows, and tables.
+//! Helpers for commands that change the cluster: requests with failover, polling for completion, and tables.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -15,13 +14,13 @@ use tokio::time::{Instant, sleep};
 use super::width::{columns, filled};
 use super::{NodesArgs, ask, silence};
 
-/// How long a change may take to be agreed on; a node gives up sooner and says so.
+/// Timeout for a change to be committed. Longer than the node's own timeout, so that the node's error is shown.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two looks at what follows.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Sends a change to the nodes in turn until one answers. A change may be sent twice: it repeats without harm or is
-/// refused. Returns the response. A 503 means that nothing was changed, so the next node is asked.
+/// Posts a change to each node until one responds, and returns the response body.
+///
+/// Retrying is safe: a repeated change is idempotent or rejected. A 503 means that nothing was changed, so the next node is tried.
 pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<Bytes> {
     let client = nodes.client(PATIENCE)?;
     let (mut silent, mut unavailable) = (Vec::new(), None);
@@ -37,53 +36,49 @@ pub(crate) async fn post(nodes: &NodesArgs, path: &str, body: &Value) -> Result<
     let silent = silent.join("; ");
     match unavailable {
         Some(why) if silent.is_empty() => bail!("{why}"),
-        Some(why) => bail!("{why}; other nodes did not answer and may have carried it out: {silent}"),
-        None => bail!("no node answered, it may have been carried out all the same: {silent}"),
+        Some(why) => bail!("{why}; other nodes did not respond and may have applied the change: {silent}"),
+        None => bail!("no node responded; the change may still have been applied: {silent}"),
     }
 }
 
-/// The cluster, as the first of the nodes that answers sees it.
+/// Returns the cluster state as seen by the first node that responds.
 pub(crate) async fn cluster(nodes: &NodesArgs) -> Result<ClusterReport> {
     ask(nodes, "/api/v1/nodes").await
 }
 
-/// A node of the cluster.
 pub(crate) fn member(cluster: &ClusterReport, node: u64) -> Result<&MemberReport> {
     let found = cluster.nodes.iter().find(|member| member.node.0 == node);
-    found.ok_or_else(|| anyhow!("node {node} is no member of the cluster, as node {} sees it", cluster.seen_from))
+    found.ok_or_else(|| anyhow!("node {node} is not a member of the cluster, according to node {}", cluster.seen_from))
 }
 
-/// A move under way and how far it is, in one line.
+/// Describes a replica move and its progress in one line.
 pub(crate) fn move_words(MoveReport { id, shard, from, to, why, stage, .. }: &MoveReport) -> String {
     let place = |what: &str, node: &Option<_>| node.map_or(String::new(), |node| format!(" {what} node {node}"));
     format!("move {id} of {shard}{}{} ({why}): {stage}", place("from", from), place("to", to))
 }
 
-/// What a look at the cluster came to, in words.
+/// The result of one poll, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Look {
-    /// It is as it was to be.
     Done(String),
-    /// Not yet.
     Wait(String),
-    /// It will not be.
+    /// The awaited state can no longer be reached.
     Failed(String),
 }
 
-/// Asks whether to go on with what gives up safety. A script, which has no terminal, has decided.
+/// Asks the user to confirm a dangerous operation. Skips the prompt if `yes` is set or standard input is not a terminal.
 pub(crate) fn agreed(yes: bool, danger: &str) -> Result<()> {
     if yes || !std::io::stdin().is_terminal() {
         return Ok(());
     }
-    eprint!("{danger} Go on? [y/N] ");
+    eprint!("{danger} Continue? [y/N] ");
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).context("reading the answer")?;
-    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was changed");
+    std::io::stdin().read_line(&mut answer).context("reading the confirmation")?;
+    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "cancelled; nothing was changed");
     Ok(())
 }
 
-/// Looks again and again until it is done, or for at most `patience`; a terminal shows how far it is. A look that fails
-/// is followed by another: nodes restart.
+/// Polls until done, failed or timed out, showing progress on a terminal. Errors are retried, because nodes may be restarting.
 pub(crate) async fn wait(patience: Option<Duration>, mut look: impl AsyncFnMut() -> Result<Look>) -> Result<String> {
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}").expect("a valid template"));
@@ -103,7 +98,7 @@ pub(crate) async fn wait(patience: Option<Duration>, mut look: impl AsyncFnMut()
         };
         if let Some(patience) = patience.filter(|patience| began.elapsed() >= *patience) {
             bar.finish_and_clear();
-            bail!("not within {} s: {said}", patience.as_secs());
+            bail!("timed out after {} s: {said}", patience.as_secs());
         }
         bar.set_message(said);
         bar.tick();
@@ -111,7 +106,7 @@ pub(crate) async fn wait(patience: Option<Duration>, mut look: impl AsyncFnMut()
     }
 }
 
-/// Rows below each other, each column as wide as its longest cell; the last one as it is.
+/// Formats rows as a table. Each column is as wide as its longest cell.
 pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
     let many = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| columns(cell)).max();
@@ -123,8 +118,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-/// Rows without the columns that a screen has no room for, those of `spared` first, in their order. The first row names
-/// the columns.
+/// Drops the columns named in `spared`, in order, until the table fits in `width`. The first row is the header.
 pub(crate) fn fitting(mut rows: Vec<Vec<String>>, spared: &[&str], width: Option<usize>) -> Vec<Vec<String>> {
     let Some(width) = width else { return rows };
     for name in spared {
@@ -139,7 +133,7 @@ pub(crate) fn fitting(mut rows: Vec<Vec<String>>, spared: &[&str], width: Option
     rows
 }
 
-/// One object on standard output, or words.
+/// Prints `value` if `json` is set, and the message otherwise.
 pub(crate) fn told(json: bool, value: &Value, words: &str) -> Result<()> {
     if json {
         say!("{value}")?;
@@ -156,7 +150,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// An active node that is connected and holds as many shards.
+    /// Returns an active, connected member with the given number of replicas.
     pub(crate) fn a_member(node: u64, replicas: usize) -> MemberReport {
         MemberReport {
             node: NodeId(node),
@@ -178,7 +172,6 @@ pub(crate) mod tests {
         }
     }
 
-    /// A cluster of these nodes.
     pub(crate) fn a_cluster(nodes: Vec<MemberReport>) -> ClusterReport {
         let (cluster, moves) = (Some("c".to_owned()), Vec::new());
         ClusterReport {
@@ -193,14 +186,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn columns_stand_below_each_other() {
+    fn table_columns_are_aligned() {
         let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
         let lines = table(&[row(["NODE", "STATE", "WHY"]), row(["12345", "up", ""]), row(["é", "down", "it is"])]);
         assert_eq!(lines, ["NODE   STATE  WHY", "12345  up", "é      down   it is"]);
     }
 
     #[test]
-    fn a_narrow_screen_has_the_columns_that_matter() {
+    fn optional_columns_are_dropped_on_a_narrow_terminal() {
         let rows =
             || ["ID NAME LONG", "1 日本 xxxxxxxx"].map(|row| row.split(' ').map(str::to_owned).collect()).to_vec();
         let shown = |width| table(&fitting(rows(), &["LONG", "NAME"], width));
@@ -211,9 +204,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_there_is_named() {
+    fn looking_up_an_unknown_node_is_an_error() {
         let cluster = a_cluster(vec![a_member(2, 1)]);
         assert_eq!(member(&cluster, 2).unwrap().replicas, 1);
-        assert!(member(&cluster, 7).unwrap_err().to_string().starts_with("node 7 is no member"));
+        assert!(member(&cluster, 7).unwrap_err().to_string().starts_with("node 7 is not a member"));
     }
 }

@@ -1,6 +1,6 @@
-//! `millpond backup`: makes backups of a running cluster, lists those in a store, and reads them back.
+//! `millpond backup`: creates, lists and verifies backups.
 //!
-//! `run` asks a node, which does the work; `list` and `verify` talk to the store alone.
+//! `run` asks a node to create the backup. `list` and `verify` access the backup store directly.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -24,40 +24,41 @@ use super::admin::{fitting, table};
 use super::screen::Screen;
 use super::{NodesArgs, counted, first_answer, human_bytes, silence, unanswered};
 
-/// How often a node is asked how far its backup is.
+/// Interval between polls of the backup's progress.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// How long a node that makes a backup may not answer.
+/// How long the node running the backup may be unreachable before the command fails.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// One question to a node.
 const ASK: Duration = Duration::from_secs(5);
-/// Segments that are read back at once, each whole in memory.
+/// Number of segments verified concurrently. Each is held in memory in full.
 const VERIFY_AT_ONCE: usize = 2;
-/// What is shown of the backups in a store.
 const HEAD: [&str; 8] = ["BACKUP", "BEGAN", "TOOK", "CLUSTER", "SHARDS", "SEGMENTS", "RECORDS", "BYTES"];
-/// What a narrow terminal is not shown, the first first.
+/// Columns to drop on a narrow terminal, in order.
 const SPARED: [&str; 6] = ["BEGAN", "SHARDS", "TOOK", "SEGMENTS", "CLUSTER", "BYTES"];
-/// Time between two lines of progress where there is no terminal.
+/// Interval between progress lines if standard error is not a terminal.
 const PLAIN_EVERY: Duration = Duration::from_secs(5);
 
-/// Back the cluster up into a folder or an S3 bucket
+/// Back up the cluster to a directory or an S3 bucket
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Examples:
-  millpond backup run file:///var/backups/millpond          a folder of the node that is asked
-  millpond backup run s3://bucket/millpond                  credentials and endpoint from that node's environment
-  millpond backup list s3://bucket/millpond                 credentials and endpoint from this environment
+#[command(after_help = r#"Examples:
+  millpond backup run file:///var/backups/millpond   write to a directory on the node
+  millpond backup run s3://bucket/millpond           uses the node's S3 credentials and endpoint
+  millpond backup list s3://bucket/millpond          uses this shell's S3 credentials and endpoint
   millpond backup verify s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d
 
-A backup holds everything that was acknowledged before it began, the limits of tenants, and the hashes of tokens. What an earlier one uploaded is not uploaded again. The
-environment is that of AWS's own tools: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION; for another store than
-AWS also AWS_ENDPOINT, and AWS_ALLOW_HTTP=true where it has no TLS. A schedule is set in the cluster file:
+A backup contains every record acknowledged before it started, the tenant limits, and the token hashes. Backups are
+incremental: segments that an earlier backup uploaded are reused.
+
+S3 access uses the standard variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. For other S3-compatible
+stores, also set AWS_ENDPOINT, and AWS_ALLOW_HTTP=true if the endpoint has no TLS.
+
+To schedule backups, add this to the cluster file:
 
   [backup]
-  url = \"s3://bucket/millpond\"
-  every = \"6h\"
+  url = "s3://bucket/millpond"
+  every = "6h"
   keep = 28
 
-Exit codes: 0 done, and nothing is wrong; 1 it failed, or something is missing or damaged; 2 wrong usage.")]
+Exit codes: 0 success, 1 failure or missing or damaged data, 2 usage error."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -65,35 +66,35 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Make a backup now, and wait for it
+    /// Create a backup and wait for it to finish
     Run {
-        /// Where to; left out, where the schedule puts them
+        /// Backup store to write to; defaults to the URL of the scheduled backups
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: Option<StoreUrl>,
         #[command(flatten)]
         nodes: NodesArgs,
     },
-    /// List the backups in a store
+    /// List the backups in a backup store
     List {
-        /// The store
+        /// URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: StoreUrl,
-        /// Print JSON, one backup a line
+        /// Print one JSON object per backup
         #[arg(long)]
         json: bool,
     },
-    /// Read a backup back, every record of it, and say what is missing or damaged
+    /// Read every record of a backup and report missing or damaged segments
     Verify {
-        /// The store
+        /// URL of the backup store
         #[arg(value_name = "URL", value_parser = store_argument)]
         url: StoreUrl,
-        /// Which backup; the newest if left out
+        /// Backup to verify; defaults to the newest
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
     },
 }
 
-/// The address of a store given on the command line.
+/// Parses a backup store URL argument.
 pub(super) fn store_argument(text: &str) -> Result<StoreUrl, String> {
     StoreUrl::try_from(text.to_owned())
 }
@@ -110,10 +111,10 @@ async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
     let client = nodes.client(ASK)?;
     let (node, report) = first_answer(nodes, "/api/v1/backup").await?;
     let asked = format!("{node}/api/v1/backup");
-    let report: BackupReport = serde_json::from_slice(&report).context("not the answer expected")?;
+    let report: BackupReport = serde_json::from_slice(&report).context("unexpected response")?;
     let url = match url {
         Some(url) => url.to_string(),
-        None => report.schedule.context("the cluster has no schedule of backups: say where to put this one")?,
+        None => report.schedule.context("the cluster has no backup schedule: pass the URL of a backup store")?,
     };
     let body = serde_json::to_value(BackupRequest { url: url.clone() })?;
     let answer = client.post_json(&asked, &body).await;
@@ -121,7 +122,7 @@ async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
     if answer.status != StatusCode::ACCEPTED {
         bail!("{asked}: {}: {}", answer.status, answer.text());
     }
-    let BackupBegun { id } = serde_json::from_slice(&answer.body).context("not the answer expected")?;
+    let BackupBegun { id } = serde_json::from_slice(&answer.body).context("unexpected response")?;
     let mut progress = Progress::new(&format!("backup {id}"));
     let mut heard = Instant::now();
     loop {
@@ -139,7 +140,7 @@ async fn make(url: Option<StoreUrl>, nodes: &NodesArgs) -> Result<ExitCode> {
                     };
                 }
                 let running = report.running.filter(|running| running.id == id);
-                let counts = running.context("the node was restarted and has given the backup up")?.counts;
+                let counts = running.context("the node restarted and the backup was aborted; run it again")?.counts;
                 progress.show(counts.bytes_uploaded + counts.bytes_reused, counts.bytes, &shards_of(&counts));
             }
             Err(error) if heard.elapsed() > SILENCE_MAX => return Err(error),
@@ -154,7 +155,7 @@ async fn report_of(client: &Client, url: &str) -> Result<BackupReport> {
     if !answer.status.is_success() {
         bail!("{url}: {}: {}", answer.status, answer.text());
     }
-    serde_json::from_slice(&answer.body).with_context(|| format!("{url}: not the answer expected"))
+    serde_json::from_slice(&answer.body).with_context(|| format!("{url}: unexpected response"))
 }
 
 fn shards_of(counts: &Counts) -> String {
@@ -164,10 +165,10 @@ fn shards_of(counts: &Counts) -> String {
 fn made(id: &str, url: &str, counts: &Counts) -> String {
     let elsewhere = match counts.segments_elsewhere {
         0 => String::new(),
-        count => format!("; {count} of them from other replicas, as their leaders did not have them whole"),
+        count => format!("; {count} read from other replicas because the leader had no intact copy"),
     };
     format!(
-        "backup {id} in {url}: {} segments, {}; uploaded {}, {}; there already {}, {}{elsewhere}",
+        "backup {id} in {url}: {} segments, {}; uploaded {}, {}; reused {}, {}{elsewhere}",
         counts.segments,
         human_bytes(counts.bytes),
         counts.segments_uploaded,
@@ -181,7 +182,7 @@ async fn list(url: &StoreUrl, json: bool) -> Result<ExitCode> {
     let store = Store::open(url)?;
     let ids = store.backups().await?;
     if ids.is_empty() {
-        eprintln!("there is no backup in {url}");
+        eprintln!("no backups found in {url}");
     }
     let (mut wrong, mut rows) = (false, vec![HEAD.map(str::to_owned).to_vec()]);
     for id in ids {
@@ -229,11 +230,11 @@ fn in_json(manifest: &Manifest) -> serde_json::Value {
     })
 }
 
-/// The manifest of a backup; of the newest where none is named.
+/// Returns the manifest of the given backup, or of the newest one.
 pub(super) async fn chosen(store: &Store, url: &StoreUrl, backup: Option<String>) -> Result<Manifest> {
     let id = match backup {
         Some(id) => id,
-        None => store.backups().await?.pop().with_context(|| format!("there is no backup in {url}"))?,
+        None => store.backups().await?.pop().with_context(|| format!("no backups found in {url}"))?,
     };
     Ok(store.manifest(&id).await?)
 }
@@ -241,7 +242,7 @@ pub(super) async fn chosen(store: &Store, url: &StoreUrl, backup: Option<String>
 async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let store = Store::open(url)?;
     let manifest = chosen(&store, url, backup).await?;
-    // A segment may be named by two shards of no cluster that is sound; still each name is read once.
+    // Two shards of a healthy cluster never share a segment, but if they do, it is read only once.
     let segments: BTreeMap<String, (ShardId, SegmentEntry)> =
         manifest.segments().map(|(shard, entry)| (entry.object(), (shard, *entry))).collect();
     let mut progress = Progress::new(&format!("verify {}", manifest.id));
@@ -265,14 +266,14 @@ async fn verify(url: &StoreUrl, backup: Option<String>) -> Result<ExitCode> {
     let (id, count) = (&manifest.id, segments.len());
     if wrong.is_empty() {
         let (count, records) = (counted(count as u64, "segments"), counted(records, "records"));
-        say!("backup {id} is whole: {count}, {records}, {}", human_bytes(bytes))?;
+        say!("backup {id} is intact: {count}, {records}, {}", human_bytes(bytes))?;
         return Ok(ExitCode::SUCCESS);
     }
-    say!("backup {id} is not whole: {} of {count} segments are missing or damaged", wrong.len())?;
+    say!("backup {id} is damaged: {} of {count} segments are missing or corrupt", wrong.len())?;
     Ok(ExitCode::FAILURE)
 }
 
-/// The records in a segment, all of them decoded.
+/// Downloads and decodes a segment, and returns its record count.
 async fn check(store: &Store, shard: ShardId, entry: SegmentEntry) -> (ShardId, SegmentEntry, Result<u64>) {
     let outcome = async {
         let bytes = store.segment(&entry).await?;
@@ -285,7 +286,7 @@ async fn check(store: &Store, shard: ShardId, entry: SegmentEntry) -> (ShardId, 
     (shard, entry, outcome.await)
 }
 
-/// A bar on a terminal, and now and then a plain line elsewhere; both on standard error.
+/// Reports progress on standard error: as a bar on a terminal, otherwise as periodic lines.
 pub(super) struct Progress {
     title: String,
     bar: Option<ProgressBar>,
@@ -302,7 +303,7 @@ impl Progress {
             bar
         });
         if bar.is_none() {
-            eprintln!("{title}: begins");
+            eprintln!("{title}: started");
         }
         Self { title: title.to_owned(), bar, shown: Instant::now() }
     }
@@ -318,7 +319,7 @@ impl Progress {
         }
     }
 
-    /// A line above the bar.
+    /// Prints a line above the progress bar.
     pub(super) fn say(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),

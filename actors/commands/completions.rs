@@ -1,4 +1,4 @@
-//! `millpond completions`: a completion script for a shell, on standard output.
+//! `millpond completions`: prints a shell completion script.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -7,10 +7,10 @@ use anyhow::Result;
 use clap::{Args as ClapArgs, Command};
 use clap_complete::Shell;
 
-/// Print a completion script for a shell
+/// Print a shell completion script
 #[derive(ClapArgs, Debug)]
 pub(crate) struct Args {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 

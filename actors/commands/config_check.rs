@@ -1,4 +1,4 @@
-//! `millpond config check`: reads settings as `serve` would, and says what a node would run with.
+//! `millpond config check`: loads the configuration as `serve` would and prints the effective settings.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::{Args as ClapArgs, Subcommand};
 use millpond_actors::host::settings;
 
-/// Look at settings
+/// Check configuration files
 #[derive(ClapArgs, Debug)]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -19,22 +19,22 @@ enum Command {
     Check(CheckArgs),
 }
 
-/// Check a node file and the cluster file it names, and print what the node would run with
+/// Validate a node file and its cluster file, and print the effective settings
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond config check cluster-config/three/node-1.toml
   millpond config check node.toml --json | jq .node.http
-  millpond config check                          what runs where nothing is configured
+  millpond config check                          print the default settings
 
-Exit codes: 0 fine, 1 not, with file, line and column."#)]
+Exit codes: 0 valid, 1 invalid. The error names the file, line and column."#)]
 struct CheckArgs {
-    /// A node file; without one the defaults are shown
+    /// Node file to check; if omitted, the defaults are printed
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Print it as JSON
+    /// Print the settings as JSON
     #[arg(long)]
     json: bool,
-    /// Print nothing, only check
+    /// Only validate; print nothing on success
     #[arg(long, short, conflicts_with = "json")]
     quiet: bool,
 }
@@ -45,7 +45,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     if args.json {
         say!("{}", serde_json::to_string_pretty(&config)?)?;
     } else if !args.quiet {
-        say!("# settings of the cluster: {:016x}\n{}", config.cluster.fingerprint(), config.to_toml().trim_end())?;
+        say!("# cluster settings fingerprint: {:016x}\n{}", config.cluster.fingerprint(), config.to_toml().trim_end())?;
     }
     Ok(ExitCode::SUCCESS)
 }

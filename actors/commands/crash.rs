@@ -1,4 +1,4 @@
-//! `millpond crash`: makes one actor of a node panic, to see it come back.
+//! `millpond crash`: makes an actor panic, to demonstrate that its supervisor restarts it.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,29 +12,30 @@ use super::{NodesArgs, silence, unanswered};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Make one actor panic on purpose
+/// Make an actor panic, to test its supervision
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond crash shard-3/replica
   millpond crash log-writer --node http://127.0.0.1:3102
-  millpond tree                                  names the actors, and shows the restart and its reason
+  millpond tree                                  list the actors, and see the restart and its reason
 
 The node must have been started with `--fault-injection`.
-Exit codes: 0 it was told to panic, 1 it was not."#)]
+
+Exit codes: 0 the node accepted the request, 1 it did not."#)]
 pub(crate) struct Args {
-    /// The actor's name in the tree, such as shard-3/replica
+    /// Actor name as shown by `millpond tree`, such as shard-3/replica
     #[arg(value_name = "ACTOR")]
     actor: String,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    // Another node's actor of the same name is not the one meant, so only the first node is asked.
-    let node = args.nodes.urls().into_iter().next().context("no node was named")?;
+    // Do not fail over: an actor with the same name on another node is a different actor.
+    let node = args.nodes.urls().into_iter().next().context("no node URL was given")?;
     let url = format!("{node}/api/v1/tree/{}/crash", path_part(&args.actor));
     let answer = args.nodes.client(PATIENCE)?.request(Method::POST, &url, &[], Bytes::new()).await;
     let answer = answer.map_err(|error| unanswered(&[silence(&node, &error)]))?;
@@ -49,7 +50,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A name as one part of a path.
+/// Percent-encodes a name as a single URL path segment.
 fn path_part(name: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     name.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_one_part_of_the_path() {
+    fn an_actor_name_is_encoded_as_one_path_segment() {
         assert_eq!(path_part("shard-3/replica"), "shard-3%2Freplica");
         assert_eq!(path_part("a b?#é"), "a%20b%3F%23%C3%A9");
     }

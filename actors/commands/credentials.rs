@@ -1,4 +1,4 @@
-//! What a command shows to nodes: a token, a certificate, a tenant; and whom it believes.
+//! Client credentials for commands: token, client certificate, tenant and trusted CA.
 
 use std::env;
 use std::fs;
@@ -13,46 +13,45 @@ use super::NodesArgs;
 
 const HEADING: &str = "Access";
 
-/// Who asks. Secrets come from files or the environment: others can read a command line.
+/// Client credentials. Secrets come from files or the environment, because other users can read the command line.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct CredentialsArgs {
-    /// File with the token to show. MILLPOND_TOKEN_FILE sets the default, MILLPOND_TOKEN holds the token itself
+    /// File containing the access token. Can also be set with MILLPOND_TOKEN_FILE, or set MILLPOND_TOKEN to the token itself
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     token_file: Option<PathBuf>,
-    /// Certificate of the authority that vouches for the nodes; by default whom this machine believes. MILLPOND_AUTHORITY sets the
-    /// default
+    /// CA certificate for verifying the nodes; defaults to the system trust store. Can also be set with MILLPOND_AUTHORITY
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     authority: Option<PathBuf>,
-    /// Certificate to show. MILLPOND_CERTIFICATE sets the default
+    /// Client certificate. Can also be set with MILLPOND_CERTIFICATE
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     certificate: Option<PathBuf>,
-    /// Private key of the certificate. MILLPOND_KEY sets the default
+    /// Private key of the client certificate. Can also be set with MILLPOND_KEY
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     key: Option<PathBuf>,
-    /// Whose records are meant; see [`RecordsArgs`].
+    /// Set by [`RecordsArgs`].
     #[arg(skip)]
     tenant: Option<String>,
 }
 
-/// The nodes that records are sent to and searched on, and whose these are.
+/// The nodes and tenant for commands that write or query records.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RecordsArgs {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Whose records are meant; `a|b` searches those of both. MILLPOND_TENANT sets the default
+    /// Tenant to use; `a|b` queries both tenants. Can also be set with MILLPOND_TENANT
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     tenant: Option<String>,
 }
 
 impl RecordsArgs {
-    /// The nodes, which are told whose records are meant.
+    /// Returns the nodes, with the selected tenant added to the credentials.
     pub(crate) fn chosen(&self) -> NodesArgs {
         let tenant = self.tenant.clone().or_else(|| variable("MILLPOND_TENANT"));
         self.nodes.showing(|credentials| CredentialsArgs { tenant, ..credentials })
     }
 }
 
-/// What an environment variable says; an empty one says nothing.
+/// Returns the value of an environment variable. An empty value counts as unset.
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
@@ -62,14 +61,14 @@ fn file(chosen: Option<&Path>, name: &str) -> Option<PathBuf> {
 }
 
 impl CredentialsArgs {
-    /// What is shown to nodes. TLS is only set up where a node speaks it.
+    /// Loads the credentials. TLS is configured only if `of_tls` is set.
     pub(crate) fn read(&self, of_tls: bool) -> Result<Credentials> {
         let mut credentials = if of_tls { Credentials::new(self.tls()?) } else { Credentials::default() };
         if let Some(token) = self.token()? {
-            credentials = credentials.token(token.trim()).context("the token has letters that no token has")?;
+            credentials = credentials.token(token.trim()).context("the token contains invalid characters")?;
         }
         if let Some(tenant) = &self.tenant {
-            credentials = credentials.tenant(tenant).with_context(|| format!("`{tenant}` is no name of a tenant"))?;
+            credentials = credentials.tenant(tenant).with_context(|| format!("`{tenant}` is not a valid tenant name"))?;
         }
         Ok(credentials)
     }
@@ -92,8 +91,8 @@ impl CredentialsArgs {
         let shows = match (&certificate, &key) {
             (Some(certificate), Some(key)) => Some((certificate.as_path(), key.as_path())),
             (None, None) => None,
-            (Some(_), None) => bail!("a certificate needs its key: name it with --key"),
-            (None, Some(_)) => bail!("a key needs its certificate: name it with --certificate"),
+            (Some(_), None) => bail!("a client certificate requires its private key: pass --key"),
+            (None, Some(_)) => bail!("a private key requires its certificate: pass --certificate"),
         };
         Ok(tls::client_config(authority.as_deref(), shows)?)
     }

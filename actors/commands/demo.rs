@@ -1,8 +1,10 @@
-//! `millpond demo`: a few nodes, real input at full speed, the leader of a shard killed while requests to it are
-//! unanswered, and every acknowledged record read back and compared. With one node more than copies it may stay lost: then
-//! the demo waits until the others hold everything it held.
+//! `millpond demo`: starts a local cluster, writes at full speed, kills a shard leader with requests in flight, then reads back and
+//! compares every acknowledged record.
+//!
+//! With more nodes than the replication factor, the killed node can stay down. The demo then waits until its replicas are rebuilt on the
+//! other nodes.
 
-/// Tells of the demo. It goes on where nobody listens any more: its exit code still says what came of it.
+/// Like `say!`, but ignores errors. The demo continues if standard output is closed, because its exit code still reports the result.
 macro_rules! tell {
     ($($text:tt)*) => { drop(say!($($text)*)) };
 }
@@ -31,76 +33,75 @@ use super::traffic::{Found, Pressure, Traffic};
 use super::whole::{Glance, Restored, restored};
 use super::{human_bytes, token};
 
-/// Time for a node to serve after its start.
+/// Timeout for a node to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Time for one attempt; a node answers 504 before.
+/// Timeout for one attempt. A node responds with 504 before it expires.
 const ATTEMPT: Duration = Duration::from_secs(15);
-/// How long a request is tried; longer than any election.
+/// How long a request is retried. Longer than any election.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time for answers that are on their way when a node is frozen.
+/// Time allowed for responses already in transit when a node is frozen.
 const IN_TRANSIT: Duration = Duration::from_millis(20);
-/// Time to catch a shard with requests unanswered; at full speed it takes milliseconds.
+/// Timeout for finding a shard with requests in flight. At full speed this takes milliseconds.
 const CATCH_WITHIN: Duration = Duration::from_secs(10);
-/// How long a node may be gone before its replicas are given to others, where one is lost for good.
+/// With `--lose-node`, how long a node may be down before its replicas are rebuilt elsewhere.
 const GRACE: Duration = Duration::from_secs(5);
-/// Time for every shard to be on three nodes again.
+/// Timeout for every shard to have three replicas again.
 const RESTORED_WITHIN: Duration = Duration::from_secs(300);
-/// Shards of the cluster.
 const SHARDS: u32 = 16;
-/// Copies of each.
 const COPIES: usize = 3;
-/// Shards that are read back side by side: nodes read while records are compared.
+/// Number of shards read back concurrently, so that nodes keep reading while records are compared.
 const READ_AT_ONCE: usize = 4;
-/// Time for a shard to be read back although a leader just changed.
+/// Timeout for reading back one shard, allowing for a leader change.
 const READ_WITHIN: Duration = Duration::from_secs(60);
-/// Text of `/var/log` that is taken at most, and that is enough.
+/// Minimum and maximum amount of text to take from `/var/log`.
 const VAR_LOG_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=16 << 20;
-/// Text of `--input` that is taken at most.
+/// Maximum amount of text to read from `--input`.
 const INPUT_BYTES_MAX: usize = 256 << 20;
-/// Lines that the generator makes where there is no other input.
+/// Number of lines to generate if there is no other input.
 const GENERATED_LINES: usize = 50_000;
 
-/// Run a few nodes, kill one under load, and prove that nothing acknowledged was lost
+/// Start a local cluster, kill a node under load, and verify that no acknowledged record was lost
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Examples:
-  millpond demo                                  logs of this machine, else generated ones
+#[command(after_help = r#"Examples:
+  millpond demo                                  send this host's logs, or generated lines
   millpond demo --input app.log.zst --seconds 60
-  millpond demo --nodes 4 --lose-node            the node stays lost: the others take over what it held
-  millpond demo --secure                         the same with TLS and tokens
-  millpond demo --keep                           leave the cluster running, and watch it in a browser
+  millpond demo --nodes 4 --lose-node            rebuild the killed node's replicas on the others
+  millpond demo --secure                         use TLS and tokens
+  millpond demo --keep                           leave the cluster running to explore in a browser
 
-Processes of this binary are started on free ports of 127.0.0.1 with a configuration like cluster-config/three. Half way a
-node that leads a shard is killed with SIGKILL while requests to that shard are unanswered. At the end every acknowledged
-record is read back by its offset and compared byte by byte with what was sent. With --lose-node the killed node never
-comes back: after 5 s its replicas are made anew on the other nodes, under load, before anything is read back.
+The nodes run as child processes on free ports of 127.0.0.1, configured like cluster-config/three. Halfway through, the
+leader of a shard is killed with SIGKILL while requests to that shard are in flight. At the end, every acknowledged record
+is read back by offset and compared byte by byte with what was sent.
 
-Exit codes: 0 nothing missing, nothing doubled, with --lose-node nothing under-replicated; 1 anything else.")]
+With --lose-node, the killed node is not restarted. After 5 s its replicas are rebuilt on the other nodes, under load and
+before the records are read back.
+
+Exit codes: 0 no record is missing, duplicated or altered (and, with --lose-node, no shard is under-replicated), 1 otherwise."#)]
 pub(crate) struct Args {
-    /// Lines to send, repeated; plain or NDJSON, also .gz and .zst
+    /// File of lines to send repeatedly: plain text or NDJSON, optionally compressed (.gz, .zst)
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
     nodes: u64,
-    /// The killed node is lost for good; there must be a fourth to take its place
+    /// Do not restart the killed node; requires at least 4 nodes
     #[arg(long)]
     lose_node: bool,
-    /// How long to send, at least
+    /// Minimum time to send for
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(4..))]
     seconds: u64,
-    /// Leave the cluster running until Ctrl-C; its web page can make actors panic
+    /// Leave the cluster running until Ctrl-C, with fault injection enabled in the web UI
     #[arg(long)]
     keep: bool,
-    /// Nodes speak TLS, with each other and with clients, and ask for a token
+    /// Use TLS between nodes and for clients, and require a token
     #[arg(long)]
     secure: bool,
-    /// Where data, configuration and logs go; a temporary folder if not given
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for data, configuration and node logs; defaults to a temporary directory
+    #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
 }
 
-/// What happened at the kill.
+/// Details of the node kill, for the summary.
 struct Kill {
     node: u64,
     shard: u32,
@@ -109,14 +110,14 @@ struct Kill {
     at: Instant,
 }
 
-/// Where everything is; a temporary folder is removed when the demo went well.
+/// The demo's working directory. A temporary one is removed if the demo succeeds.
 struct Folder {
     path: PathBuf,
     temporary: bool,
 }
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
-    ensure!(!args.lose_node || args.nodes > 3, "a node can only be lost for good with a fourth: add --nodes 4");
+    ensure!(!args.lose_node || args.nodes > 3, "--lose-node requires at least 4 nodes: add --nodes 4");
     let folder = make_folder(&args)?;
     let kept = || format!("configuration, data and logs are in {}", folder.path.display());
     let played = tokio::select! {
@@ -130,7 +131,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let (good, cluster) = played;
     if args.keep {
         invite(&cluster, args.secure.then_some(&folder.path));
-        tell!("the cluster is left running, {}; Ctrl-C ends it", kept());
+        tell!("the cluster is still running; {}; press Ctrl-C to stop it", kept());
         tokio::signal::ctrl_c().await.context("waiting for Ctrl-C")?;
     }
     drop(cluster);
@@ -142,18 +143,18 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Says where the web page is, and how to sign in to a cluster that is secured in this folder.
+/// Prints the URL of the web UI and, for a secured cluster, how to sign in.
 fn invite(cluster: &LocalCluster, secured: Option<&PathBuf>) {
     let Some(node) = cluster.nodes.iter().find(|node| node.is_running()) else { return };
-    tell!("watch the trees and search the records at {}/", node.url);
+    tell!("view the supervision trees and search the records at {}/", node.url);
     if let Some(folder) = secured {
-        tell!("  let the browser trust {}", folder.join("tls/authority.pem").display());
+        tell!("  add this CA certificate to your browser: {}", folder.join("tls/authority.pem").display());
         tell!("  sign in with the token in {}", node.data.join("admin.key").display());
     }
 }
 
 impl Folder {
-    /// Removes it, if nobody asked for it by name.
+    /// Removes the directory if it is temporary.
     fn clear(&self) -> Result<()> {
         if self.temporary {
             fs::remove_dir_all(&self.path).with_context(|| format!("removing {}", self.path.display()))?;
@@ -168,15 +169,15 @@ fn make_folder(args: &Args) -> Result<Folder> {
         None => (std::env::temp_dir().join(format!("millpond-demo-{}", std::process::id())), true),
     };
     let taken = path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-    ensure!(!taken, "{} is not empty: name another --folder", path.display());
-    fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+    ensure!(!taken, "{} is not empty: choose another --folder", path.display());
+    fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
     Ok(Folder { path, temporary })
 }
 
-/// The whole story; whether nothing was lost, doubled or altered, and the cluster as it runs then.
+/// Runs the demo. Returns true if no record was lost, duplicated or altered, along with the running cluster.
 async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     let lines = find_input(args)?;
-    let executable = std::env::current_exe().context("finding this executable")?;
+    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let cluster_settings =
         if args.lose_node { format!("rehome_after = \"{}s\"\n", GRACE.as_secs()) } else { String::new() };
     let (nodes, secure) = (args.nodes, args.secure);
@@ -194,7 +195,7 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     let mut client = Client::with(ATTEMPT, cluster.credentials()?);
     cluster.start_all(&client, READY_WITHIN).await?;
     if secure {
-        tell!("the nodes speak TLS and ask for a token; {} has a certificate for you", folder.join("tls").display());
+        tell!("the nodes use TLS and require a token; a client certificate is in {}", folder.join("tls").display());
         client = token::client(&cluster, &client, ATTEMPT).await?;
     }
     show_tree(&cluster.nodes[0].url, &folder.join("tls"));
@@ -211,14 +212,14 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     let kill = kill_a_leader(&mut cluster, &traffic, &client).await?;
     let Kill { node, shard, unanswered, .. } = kill;
     bar.suspend(|| {
-        tell!("killed node {node}, leader of shard {shard}, with {unanswered} requests to that shard unanswered")
+        tell!("killed node {node}, leader of shard {shard}, with {unanswered} requests to that shard in flight")
     });
     if args.lose_node {
         let restored = rehome(&cluster, node, &traffic, &mut writers, &client, &bar).await?;
         let (after, took) = (restored.began - kill.at, restored.ended - restored.began);
         let (after, took, moves) = (after.as_secs_f64(), took.as_secs_f64(), restored.moves);
         bar.suspend(|| {
-            tell!("node {node} was given up after {after:.1} s; {moves} replicas were made anew in {took:.1} s, under load")
+            tell!("node {node} was declared lost after {after:.1} s; {moves} replicas were rebuilt in {took:.1} s, under load")
         });
     }
     send_until(&traffic, &mut writers, &bar, began, began + half * 2).await?;
@@ -234,7 +235,7 @@ async fn play(args: &Args, folder: &Path) -> Result<(bool, LocalCluster)> {
     } else {
         cluster.node(kill.node).start()?;
         wait_ready(cluster.node(kill.node), &client, READY_WITHIN).await?;
-        tell!("started node {} again: it serves", kill.node);
+        tell!("restarted node {}: it is ready", kill.node);
     }
     let good = summarize(&traffic, &found, &kill, took, &cluster, under_replicated);
     Ok((good, cluster))
@@ -244,7 +245,7 @@ fn living(cluster: &LocalCluster) -> Vec<String> {
     cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.url.clone()).collect()
 }
 
-/// Waits, under load, until every shard is on three living nodes, and shows how far the moves are.
+/// Waits under load until every shard has three replicas on running nodes, and shows the progress of the moves.
 async fn rehome(
     cluster: &LocalCluster,
     node: u64,
@@ -256,13 +257,13 @@ async fn rehome(
     let mut shown = BTreeSet::new();
     let look = |glance: &Glance| {
         while let Some(writer) = writers.try_join_next() {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
         for under_way in glance.moves.iter().filter(|under_way| shown.insert(under_way.id)) {
             let shard = &under_way.shard;
             match under_way.to {
-                Some(to) => bar.suspend(|| tell!("  {shard} is copied to node {to}")),
-                None => bar.suspend(|| tell!("  {shard} goes on without node {node}")),
+                Some(to) => bar.suspend(|| tell!("  copying {shard} to node {to}")),
+                None => bar.suspend(|| tell!("  removing node {node} from {shard}")),
             }
         }
         bar.set_message(format!("{} acknowledged; {}", human_bytes(traffic.acknowledged_bytes()), glance.words()));
@@ -277,15 +278,15 @@ fn find_input(args: &Args) -> Result<Vec<Line>> {
             input::read_all(path, INPUT_BYTES_MAX).with_context(|| format!("reading {}", path.display()))?;
         let service = path.file_name().and_then(|name| name.to_str()?.split('.').next()).unwrap_or("input");
         give_service(&mut lines, service);
-        tell!("input: {} lines of {}", lines.len(), path.display());
+        tell!("input: {} lines from {}", lines.len(), path.display());
         return Ok(lines);
     }
     let lines = read_var_log(Path::new("/var/log"));
     if lines.iter().map(|line| line.text.len()).sum::<usize>() >= *VAR_LOG_BYTES.start() {
-        tell!("input: {} lines of /var/log", lines.len());
+        tell!("input: {} lines from /var/log", lines.len());
         return Ok(lines);
     }
-    tell!("input: {GENERATED_LINES} generated lines (/var/log has too little that may be read)");
+    tell!("input: {GENERATED_LINES} generated lines (/var/log has too little readable text)");
     Ok(Generator::new(1).lines(GENERATED_LINES))
 }
 
@@ -297,7 +298,7 @@ fn give_service(lines: &mut [Line], service: &str) {
     }
 }
 
-/// Every text file of the folder and of the folders in it that may be read, up to a bound.
+/// Reads the text files in a directory and its direct subdirectories, up to a size limit. Skips unreadable files.
 fn read_var_log(folder: &Path) -> Vec<Line> {
     let entries = |folder: &Path| -> Vec<PathBuf> {
         let Ok(entries) = folder.read_dir() else { return Vec::new() };
@@ -333,7 +334,7 @@ fn is_text(file: &Path) -> bool {
     whole && !start[..read].contains(&0)
 }
 
-/// The supervision tree as `millpond tree` draws it.
+/// Prints the supervision tree by running `millpond tree`.
 fn show_tree(url: &str, certificates: &Path) {
     let shown = [("--authority", "authority.pem"), ("--certificate", "admin.pem"), ("--key", "admin.key")];
     let shown = shown
@@ -344,11 +345,11 @@ fn show_tree(url: &str, certificates: &Path) {
     let drawn =
         std::env::current_exe().and_then(|me| Command::new(me).args(["tree", "--node", url]).args(shown).status());
     if let Err(error) = drawn {
-        eprintln!("the supervision tree could not be drawn: {error}");
+        eprintln!("cannot show the supervision tree: {error}");
     }
 }
 
-/// Lets the writers run until `until`, and fails as soon as one of them does.
+/// Runs the writers until `until`. Fails as soon as one of them fails.
 async fn send_until(
     traffic: &Traffic,
     writers: &mut JoinSet<Result<()>>,
@@ -359,7 +360,7 @@ async fn send_until(
     while Instant::now() < until {
         sleep(Duration::from_millis(100)).await;
         while let Some(writer) = writers.try_join_next() {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
         let (bytes, took) = (traffic.acknowledged_bytes(), began.elapsed());
         let rate = bytes as f64 / 1e6 / took.as_secs_f64();
@@ -369,15 +370,15 @@ async fn send_until(
     Ok(())
 }
 
-/// Waits until a shard has requests unanswered, and kills the node that leads it. The node is frozen for a moment
-/// first, so that no answer slips out between looking and killing.
+/// Waits until a shard has requests in flight, then kills its leader. The node is frozen first, so that it cannot respond between the check
+/// and the kill.
 async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &Client) -> Result<Kill> {
     let deadline = Instant::now() + CATCH_WITHIN;
     let views = led_shards(client, &cluster.urls(), &traffic.shards()).await?;
     loop {
-        let busiest = views.iter().max_by_key(|view| traffic.unanswered(view.shard).len()).expect("shards are led");
+        let busiest = views.iter().max_by_key(|view| traffic.unanswered(view.shard).len()).expect("at least one shard has a leader");
         let before = traffic.unanswered(busiest.shard);
-        let node = busiest.leader.expect("only shards with a leader are asked for");
+        let node = busiest.leader.expect("shards without a leader were filtered out");
         if !before.is_empty() {
             cluster.node(node).freeze()?;
             sleep(IN_TRANSIT).await;
@@ -389,7 +390,7 @@ async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &C
             }
             cluster.node(node).thaw()?;
         }
-        ensure!(Instant::now() < deadline, "no request to shard {} was unanswered in time", busiest.shard);
+        ensure!(Instant::now() < deadline, "timed out waiting for a request to shard {} to be in flight", busiest.shard);
         sleep(Duration::from_millis(1)).await;
     }
 }
@@ -401,13 +402,13 @@ async fn led_shards(client: &Client, urls: &[String], of: &BTreeSet<u32>) -> Res
             Ok(views) => {
                 let led: Vec<ShardView> =
                     views.into_iter().filter(|view| of.contains(&view.shard) && view.leader.is_some()).collect();
-                ensure!(!led.is_empty(), "{url} knows no leader of any shard");
+                ensure!(!led.is_empty(), "{url} does not know the leader of any shard");
                 return Ok(led);
             }
             Err(error) => last = Some(error),
         }
     }
-    Err(last.expect("there are nodes")).context("asking who leads")
+    Err(last.expect("there are nodes")).context("looking up shard leaders")
 }
 
 /// Reads every shard by offset from its leader.
@@ -427,7 +428,7 @@ async fn read_back(traffic: &Traffic, client: &Client, cluster: &LocalCluster, k
     Ok(counting.into_inner().finish())
 }
 
-/// Reads one shard, from whichever node answers.
+/// Reads one shard, failing over between nodes.
 async fn read_shard(client: &Client, urls: &[String], shard: u32, see: &impl Fn(u32, &RecordView<'_>)) -> Result<()> {
     let deadline = Instant::now() + READ_WITHIN;
     let mut next = 0;
@@ -477,10 +478,10 @@ fn summarize(
     let rate = totals.line_bytes as f64 / 1e6 / took.as_secs_f64();
     tell!();
     tell!("sent          {} records in {} requests", totals.sent, totals.requests);
-    tell!("acknowledged  {} records, {} of lines, {rate:.0} MB/s", totals.acknowledged, human_bytes(totals.line_bytes));
-    tell!("found         {} of them by offset, each compared byte by byte", found.found);
-    tell!("sent again    {} requests", totals.again);
-    tell!("unanswered    {} requests to shard {} when node {} was killed", kill.unanswered, kill.shard, kill.node);
+    tell!("acknowledged  {} records, {} of text, {rate:.0} MB/s", totals.acknowledged, human_bytes(totals.line_bytes));
+    tell!("found         {} records by offset, each compared byte by byte", found.found);
+    tell!("retried       {} requests", totals.again);
+    tell!("in flight     {} requests to shard {} when node {} was killed", kill.unanswered, kill.shard, kill.node);
     tell!("writes paused {} on the {} shards that node {} led", seconds(paused), kill.led.len(), kill.node);
     tell!("              {} on the other shards", seconds(others));
     tell!("search at     {}", living(cluster).first().map_or("", String::as_str));
@@ -489,7 +490,7 @@ fn summarize(
         found.shown.iter().for_each(|shown| tell!("  {shown}"));
     }
     let short = under_replicated.map_or_else(String::new, |shards| format!(" under-replicated {shards}"));
-    tell!("missing {} doubled {}{short}", found.missing, found.doubled);
+    tell!("missing {} duplicated {}{short}", found.missing, found.doubled);
     let all = totals.sent == totals.acknowledged && found.found == totals.acknowledged;
     under_replicated.unwrap_or(0) == 0 && all && found.missing == 0 && found.doubled == 0 && found.altered == 0
 }
@@ -499,7 +500,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_text_of_a_log_folder_is_taken() {
+    fn only_text_files_are_read_from_a_log_directory() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("apt")).unwrap();
         fs::write(folder.path().join("apt/history.log"), "one\ntwo\n").unwrap();

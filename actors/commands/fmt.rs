@@ -1,4 +1,4 @@
-//! `millpond fmt`: LogQL in the one way that Millpond writes it, or where and why it is none. Asks no node.
+//! `millpond fmt`: prints LogQL in canonical form, or reports the position of a syntax error. Needs no node.
 
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::process::ExitCode;
@@ -14,22 +14,22 @@ use super::search::pointed;
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond fmt '{app="web"}|="timeout"|json|took>1500ms'
-  millpond fmt < dashboard.logql                 one query, on as many lines as it likes
-  millpond fmt --quiet 'rate({app="web"}[5m])' && echo fine
-  jq -c .query queries.json | millpond fmt --json   a JSON string a line in, a JSON object a line out
+  millpond fmt < dashboard.logql                     format one query, which may span several lines
+  millpond fmt --quiet 'rate({app="web"}[5m])' && echo valid
+  jq -c .query queries.json | millpond fmt --json    format many queries, one JSON string per line
 
-With --json each line out is {"formatted": ".."} or {"error": ".."}. It is LogQL that is checked, not whether there is
-data for it.
+With --json, each output line is {"formatted": ".."} or {"error": ".."}. Only the query itself is checked; no node is
+contacted.
 
-Exit codes: 0 all are LogQL, 1 one is not: standard error says where, 2 wrong usage."#)]
+Exit codes: 0 all queries are valid, 1 a query is invalid (standard error shows where), 2 usage error."#)]
 pub(crate) struct Args {
-    /// The queries; standard input if none is given
+    /// Queries to format; if omitted, one query is read from standard input
     #[arg(value_name = "QUERY")]
     queries: Vec<String>,
-    /// Read a query as a JSON string from each line of standard input, and write a JSON object for each
+    /// Read one JSON string per line from standard input and write one JSON object per query
     #[arg(long, conflicts_with_all = ["queries", "quiet"])]
     json: bool,
-    /// Print nothing, only check
+    /// Only check the syntax; print nothing on success
     #[arg(long, short)]
     quiet: bool,
 }
@@ -60,7 +60,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
     Ok(code)
 }
 
-/// A query a line, both ways as JSON, because a query may have lines of its own.
+/// Formats one query per line. Input and output are JSON, because a query can contain newlines.
 fn lines() -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     let mut out = io::stdout().lock();

@@ -1,5 +1,4 @@
-//! Help as wide as the terminal: what is written below the arguments of a command is laid out anew, since `clap` wraps each
-//! of its lines by itself.
+//! Reflows the text below a command's arguments to the terminal width. `clap` would wrap each source line separately.
 
 use std::io;
 
@@ -7,14 +6,14 @@ use clap::Command;
 
 use super::width::columns;
 
-/// Columns where the terminal does not say how many it has, or there is none; and at most.
+/// The default width, used if the terminal width is unknown, and the maximum width.
 const WIDTHS: (usize, usize) = (100, 120);
-/// Blanks at least between an example and what is said of it.
+/// Minimum spacing between an example and its description.
 const GAP: &str = "  ";
-/// How much further right the rest of an example stands.
+/// Extra indent for a description that is moved below its example.
 const HANGING: usize = 4;
 
-/// The commands of a command line, with their help laid out for the terminal.
+/// Reflows the help of a command and its subcommands for the current terminal.
 pub(crate) fn laid_out(command: Command) -> Command {
     let told = rustix::termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_col));
     let width = if told == 0 { WIDTHS.0 } else { told.min(WIDTHS.1) };
@@ -30,8 +29,8 @@ fn lay_out(command: Command, width: usize) -> Command {
     command.term_width(width).mut_subcommands(|below| lay_out(below, width))
 }
 
-/// A text whose paragraphs fill the lines. What is indented keeps its lines: an example, and behind two blanks or more
-/// what is said of it, which goes below the example where it does not fit behind.
+/// Reflows paragraphs to `width`. Indented lines are examples and are not joined. An example's description follows two or more spaces, and
+/// moves to the next line if it does not fit.
 fn flowing(text: &str, width: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     let mut paragraph = String::new();
@@ -55,7 +54,7 @@ fn flowing(text: &str, width: usize) -> String {
     lines.join("\n")
 }
 
-/// The lines of an example.
+/// Lays out one example and its description.
 fn example(line: &str, width: usize) -> Vec<String> {
     if columns(line) <= width {
         return vec![line.to_owned()];
@@ -67,7 +66,7 @@ fn example(line: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A paragraph as lines of at most so many columns; a word that is longer has one of its own.
+/// Wraps a paragraph at `width` columns. A longer word gets its own line.
 fn wrapped(text: &str, indent: usize, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -98,7 +97,7 @@ Exit codes:
   0  done";
 
     #[test]
-    fn paragraphs_fill_the_lines_and_examples_keep_theirs() {
+    fn paragraphs_are_reflowed_and_examples_are_not() {
         let expected = "\
 Examples:
   mill run a                  once
@@ -113,7 +112,7 @@ Exit codes:
     }
 
     #[test]
-    fn what_is_said_of_an_example_goes_below_it_where_it_does_not_fit() {
+    fn a_description_that_does_not_fit_moves_below_its_example() {
         let expected = "\
 Examples:
   mill run a
@@ -130,7 +129,7 @@ Exit codes:
     }
 
     #[test]
-    fn the_help_of_every_command_is_laid_out() {
+    fn the_help_of_subcommands_is_reflowed() {
         let below = Command::new("below").after_help("one\ntwo");
         let mut command = lay_out(Command::new("above").subcommand(below), 30);
         let help = command.find_subcommand_mut("below").unwrap().render_help().to_string();

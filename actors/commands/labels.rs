@@ -1,4 +1,4 @@
-//! `millpond labels`: the names of labels, or the values of one.
+//! `millpond labels`: lists label names, or the values of one label.
 
 use std::process::ExitCode;
 
@@ -8,23 +8,23 @@ use clap::Args as ClapArgs;
 use super::list::ListArgs;
 use super::search;
 
-/// List the names of labels, or the values of one
+/// List label names, or the values of one label
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond labels                                         what labels there are
-  millpond labels service_name --since 1d                 which services stored records within a day
+  millpond labels                             list the label names
+  millpond labels service_name --since 1d     list the services that logged in the last day
   millpond labels level --selector '{service_name="api"}'
   millpond labels --json | jq -r '.data[]'
 
-Of the streams with records in the range, as far as the index of their blocks tells: near the ends of the range a label
-may be listed whose records lie just outside.
+Lists the labels of streams that have records in the time range. The result comes from the block index, so it can include
+labels whose records lie just outside the range.
 
-Exit codes: 0 answered, also when nothing was found; 1 failed; 2 wrong usage. With --fail-empty as grep has them:
-0 something was found; 1 nothing was; 2 failed, or wrong usage."#)]
+Exit codes: 0 success (even if nothing was found), 1 failure, 2 usage error. With --fail-empty, as in grep: 0 something was
+found, 1 nothing was found, 2 failure or usage error."#)]
 pub(crate) struct Args {
-    /// The label whose values are listed
+    /// Label whose values to list; if omitted, label names are listed
     name: Option<String>,
-    /// Of the streams that this selects alone
+    /// Only include streams that match this selector
     #[arg(long, value_name = "SELECTOR")]
     selector: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! What the commands that list have in common: a range of time, how the answer is shown, and what nothing found means.
+//! Arguments and output shared by the `labels` and `series` commands.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -16,13 +16,13 @@ use super::{RecordsArgs, search};
 pub(crate) struct ListArgs {
     #[command(flatten)]
     range: RangeArgs,
-    /// The answer as the node sent it
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
-    /// Do not page
+    /// Do not use a pager
     #[arg(long)]
     no_pager: bool,
-    /// Exit with 1 where nothing was found, and with 2 where the request failed, as grep does
+    /// Use grep's exit codes: 1 if nothing was found, 2 if the request failed
     #[arg(long)]
     fail_empty: bool,
     #[command(flatten)]
@@ -35,10 +35,9 @@ struct Envelope<T> {
 }
 
 impl ListArgs {
-    /// Asks for a list below `/loki/api/v1/` and shows one line for each that is found.
+    /// Requests a list from `path` under `/loki/api/v1/` and prints one line per item.
     ///
-    /// # Errors
-    /// Where no node answers, or what the list says is not what the API promises; not so with `--fail-empty`.
+    /// With `--fail-empty`, a failure is returned as exit code 2 instead of an error.
     pub(crate) async fn run<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -57,11 +56,11 @@ impl ListArgs {
         let (from, to) = self.range.bounds().unwrap_or_else(|error| error.exit());
         let (from, to) = (from.to_string(), to.to_string());
         let pairs = [&[("start", from.as_str()), ("end", to.as_str())], asked].concat();
-        // Of several selectors an error does not say in which it is.
+        // A parse error does not identify its selector, so its position can be marked only if there is exactly one.
         let only = if let [(_, selector)] = asked { Some(*selector) } else { None };
         let body = search::ask(&self.nodes.chosen(), path, &pairs, only).await?;
         let answer: Result<Envelope<T>, _> = serde_json::from_slice(&body);
-        let Envelope { data } = answer.context("the node's answer is not what the API promises")?;
+        let Envelope { data } = answer.context("unexpected response from the node")?;
         let screen = Screen::stdout();
         if data.is_empty() {
             screen.say_nothing_found();

@@ -1,9 +1,9 @@
-//! The commands of the binary, one file each: its arguments, and `run`. What several of them need stands here.
+//! The CLI commands. Each has a module with its `Args` and a `run` function. Shared helpers are defined here.
 //!
-//! A command talks to nodes through their public API only; `serve` alone is a node.
+//! Commands talk to nodes only through the public HTTP API. Only `serve` runs a node.
 
-/// Writes a line to standard output. Who reads it may have closed it, as `head` does: that is an error, which `main` takes
-/// for the wish of who closed it.
+/// Like `println!`, but returns an error instead of panicking if standard output is closed, as with `| head`. `main` treats that error as
+/// success.
 macro_rules! say {
     ($($text:tt)*) => {{
         use std::io::Write as _;
@@ -63,20 +63,20 @@ use millpond_actors::client::credentials::Credentials;
 use millpond_actors::client::http::{Client, LoadError};
 use serde::de::DeserializeOwned;
 
-/// How long an operator's question may take; a tree of all nodes waits for a dead one.
+/// Timeout for admin queries. Long enough for a cluster-wide tree request, which waits for unreachable nodes.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where the nodes are.
+/// The nodes to connect to.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodesArgs {
-    /// Address of a node; give it several times to go on with the next when one fails. MILLPOND_URL sets the default
+    /// URL of a node; repeat it to fail over to the next node. Can also be set with MILLPOND_URL (comma-separated)
     #[arg(long = "node", value_name = "URL", default_values_t = default_nodes(), value_parser = node_argument)]
     nodes: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,
 }
 
-/// What `MILLPOND_URL` names, separated by commas; else the node that runs where nothing is configured.
+/// Returns the comma-separated URLs in `MILLPOND_URL`, or the URL of a local node with default settings.
 fn default_nodes() -> Vec<String> {
     let urls = std::env::var("MILLPOND_URL").unwrap_or_default();
     let named: Vec<String> = urls.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect();
@@ -84,38 +84,35 @@ fn default_nodes() -> Vec<String> {
 }
 
 impl NodesArgs {
-    /// These nodes, which are shown this.
     pub(crate) const fn new(nodes: Vec<String>, credentials: CredentialsArgs) -> Self {
         Self { nodes, credentials }
     }
 
-    /// Other nodes, which are shown the same.
+    /// Returns the same credentials with other nodes.
     pub(crate) fn others(&self, nodes: Vec<String>) -> Self {
         Self { nodes, credentials: self.credentials.clone() }
     }
 
-    /// The same nodes, which are shown something else.
+    /// Returns the same nodes with modified credentials.
     fn showing(&self, change: impl FnOnce(CredentialsArgs) -> CredentialsArgs) -> Self {
         Self { nodes: self.nodes.clone(), credentials: change(self.credentials.clone()) }
     }
 
-    /// What they are shown.
     pub(crate) fn credentials(&self) -> anyhow::Result<Credentials> {
         self.credentials.read(self.nodes.iter().any(|node| node.starts_with("https")))
     }
 
-    /// A client of these nodes that waits so long for each answer.
+    /// Returns a client that uses `deadline` as the timeout for each request.
     pub(crate) fn client(&self, deadline: Duration) -> anyhow::Result<Client> {
         Ok(Client::with(deadline, self.credentials()?))
     }
 
-    /// The addresses.
     pub(crate) fn urls(&self) -> Vec<String> {
         self.nodes.clone()
     }
 }
 
-/// The address of a node given on the command line, with a scheme and without a slash at the end.
+/// Parses a node URL argument. Adds a missing scheme and removes trailing slashes.
 pub(crate) fn node_argument(text: &str) -> Result<String, String> {
     let text = text.trim();
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
@@ -124,21 +121,22 @@ pub(crate) fn node_argument(text: &str) -> Result<String, String> {
         |uri: &Uri| uri.host().is_some_and(|host| !host.is_empty()) && uri.path() == "/" && uri.query().is_none();
     match (url.split_once("://"), url.parse::<Uri>()) {
         (Some(("http" | "https", _)), Ok(uri)) if valid(&uri) => Ok(url),
-        (_, _) => Err(format!("`{text}` is not the address of a node; write for example http://127.0.0.1:3100")),
+        (_, _) => Err(format!("`{text}` is not a node URL; use for example http://127.0.0.1:3100")),
     }
 }
 
-/// Asks the nodes in turn until one answers, and reads its answer as JSON.
+/// Like [`fetch`], but decodes the response as JSON.
 pub(crate) async fn ask<T: DeserializeOwned>(nodes: &NodesArgs, path: &str) -> anyhow::Result<T> {
-    serde_json::from_slice(&fetch(nodes, path).await?).with_context(|| format!("{path}: not the answer expected"))
+    serde_json::from_slice(&fetch(nodes, path).await?).with_context(|| format!("{path}: unexpected response"))
 }
 
-/// Asks the nodes in turn until one answers. A refusal is final, except for 503: that node may be cut off, or know no tokens yet.
+/// Sends a GET request to each node until one responds. An error response is final, except for 503: that node may be partitioned or may not
+/// have loaded the tokens yet.
 pub(crate) async fn fetch(nodes: &NodesArgs, path: &str) -> anyhow::Result<Bytes> {
     Ok(first_answer(nodes, path).await?.1)
 }
 
-/// Like [`fetch`], and also returns the node that answered.
+/// Like [`fetch`], but also returns the URL of the node that responded.
 pub(crate) async fn first_answer(nodes: &NodesArgs, path: &str) -> anyhow::Result<(String, Bytes)> {
     let client = nodes.client(ASK_PATIENCE)?;
     let (mut silent, mut unavailable) = (Vec::new(), None);
@@ -159,28 +157,28 @@ pub(crate) async fn first_answer(nodes: &NodesArgs, path: &str) -> anyhow::Resul
     Err(unavailable.unwrap_or_else(|| unanswered(&silent)))
 }
 
-/// Why a node gave no answer, in words.
+/// Describes why a node did not respond.
 pub(crate) fn silence(node: &str, error: &LoadError) -> String {
     match error {
         LoadError::Connection { source, .. } if source.is_connect() => format!("{node}: {}", root(error)),
-        LoadError::Connection { .. } => format!("{node}: no answer in HTTP: {}", root(error)),
-        LoadError::Deadline { after, .. } => format!("{node}: no answer within {} s", after.as_secs()),
+        LoadError::Connection { .. } => format!("{node}: no HTTP response: {}", root(error)),
+        LoadError::Deadline { after, .. } => format!("{node}: no response within {} s", after.as_secs()),
         LoadError::Request { .. } | LoadError::Body { .. } => error.to_string(),
     }
 }
 
-/// The error of a command that no node answered, given the words about each.
+/// Returns the error for a request that no node responded to, given the reason for each node.
 pub(crate) fn unanswered(silent: &[String]) -> anyhow::Error {
-    anyhow::anyhow!("no node answered (--node or MILLPOND_URL says where they are): {}", silent.join("; "))
+    anyhow::anyhow!("no node responded (set the node URLs with --node or MILLPOND_URL): {}", silent.join("; "))
 }
 
-/// What stands at the root of an error, in its own words.
+/// Returns the message of the root cause of an error.
 fn root(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().map_or_else(String::new, ToString::to_string)
 }
 
-/// An error with its causes, each once: some repeat theirs.
+/// Formats an error and its causes. Skips a cause that the previous message already ends with.
 pub(crate) fn in_words(error: &anyhow::Error) -> String {
     let mut words = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -193,22 +191,22 @@ pub(crate) fn in_words(error: &anyhow::Error) -> String {
     words
 }
 
-/// Nanoseconds since the Unix epoch.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub(crate) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// `name=value` given on the command line.
+/// Parses a `name=value` argument.
 pub(crate) fn label_argument(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("`{text}` is not NAME=VALUE"))?;
     if name.is_empty() || value.is_empty() {
-        return Err(format!("`{text}` is not NAME=VALUE: neither may be empty"));
+        return Err(format!("`{text}` is not NAME=VALUE: the name and the value must not be empty"));
     }
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// A number of bytes such as `512KiB`, `64MB`, `1GB` or `1000000`.
+/// Parses a size such as `512KiB`, `64MB`, `1GB` or `1000000`.
 pub(crate) fn bytes_argument(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let unit = match text[digits..].trim().to_ascii_lowercase().as_str() {
@@ -219,13 +217,13 @@ pub(crate) fn bytes_argument(text: &str) -> Result<u64, String> {
         "kib" => 1 << 10,
         "mib" => 1 << 20,
         "gib" => 1 << 30,
-        _ => return Err(format!("`{text}` is not a number of bytes; write for example 512KiB, 64MB or 1GB")),
+        _ => return Err(format!("`{text}` is not a size in bytes; use for example 512KiB, 64MB or 1GB")),
     };
     let number: u64 = text[..digits].parse().map_err(|error| format!("`{text}`: {error}"))?;
     number.checked_mul(unit).ok_or_else(|| format!("`{text}` is too large"))
 }
 
-/// A stream's labels as LogQL writes them: `{a="b",c="d"}`; of a name that comes twice the first stands.
+/// Formats labels as a LogQL selector, e.g. `{a="b",c="d"}`. If a name is repeated, the first value wins.
 pub(crate) fn selector<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let mut seen: Vec<&str> = Vec::new();
     let mut text = String::from("{");
@@ -242,7 +240,7 @@ pub(crate) fn selector<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>)
     text
 }
 
-/// The query part of a URL.
+/// Builds a percent-encoded query string, including the leading `?`.
 pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
     let mut text = String::new();
     for (name, value) in pairs {
@@ -259,26 +257,25 @@ pub(crate) fn url_query(pairs: &[(&str, &str)]) -> String {
     text
 }
 
-/// `3 blocks`, `1 block`.
+/// Formats a count with a singular or plural noun, e.g. `1 block` or `3 blocks`.
 pub(crate) fn counted(count: u64, many: &str) -> String {
     let one = if many == "batches" { "batch" } else { many.strip_suffix('s').unwrap_or(many) };
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// `1.25 GB` and the like; decimal units.
+/// Formats a size in decimal units, e.g. `1.25 GB`.
 pub(crate) fn human_bytes(bytes: u64) -> String {
     let units = [("GB", 1e9), ("MB", 1e6), ("kB", 1e3)];
     let found = units.into_iter().find(|(_, size)| bytes as f64 >= *size);
     found.map_or_else(|| format!("{bytes} B"), |(unit, size)| format!("{:.2} {unit}", bytes as f64 / size))
 }
 
-/// Whether a letter says where or in which order others are shown, rather than being shown: a terminal that obeys it shows
-/// something else than what is there.
+/// Returns true for control, line separator and bidirectional formatting characters, which can make a terminal display misleading text.
 fn is_obeyed(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{2028}' | '\u{2029}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Paints lines for a terminal, and leaves them as they are for a pipe.
+/// Colours and escapes text for a terminal. Leaves it unchanged for a pipe.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Paint {
     terminal: bool,
@@ -286,39 +283,35 @@ pub(crate) struct Paint {
 }
 
 impl Paint {
-    /// For standard output as it is; `NO_COLOR` is honoured.
+    /// Detects whether standard output is a terminal. Honours `NO_COLOR`.
     pub(crate) fn stdout() -> Self {
         let terminal = std::io::stdout().is_terminal();
         Self { terminal, colour: terminal && std::env::var_os("NO_COLOR").is_none() }
     }
 
-    /// For text that no terminal reads.
     #[cfg(test)]
     pub(crate) fn plain() -> Self {
         Self { terminal: false, colour: false }
     }
 
-    /// Whether escape sequences are welcome.
     pub(crate) fn colour(self) -> bool {
         self.colour
     }
 
-    /// Text of secondary interest.
     pub(crate) fn dim(self, text: &str) -> String {
         self.paint("2", text)
     }
 
-    /// Text that stands out.
     pub(crate) fn bold(self, text: &str) -> String {
         self.paint("1", text)
     }
 
-    /// What is drawn.
+    /// Applies the colour used for charts.
     pub(crate) fn accent(self, text: &str) -> String {
         self.paint("36", text)
     }
 
-    /// A line in the colour of its level.
+    /// Colours text by log level.
     pub(crate) fn level(self, level: &str, text: &str) -> String {
         let code = match level {
             "critical" | "fatal" => "1;31",
@@ -335,13 +328,13 @@ impl Paint {
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text }
     }
 
-    /// Log text is data: on a terminal its control characters are shown, never obeyed.
+    /// Escapes control characters on a terminal, because log text is untrusted.
     pub(crate) fn safe(self, text: &str) -> String {
         if self.terminal { shown(text, |letter| letter != '\t' && is_obeyed(letter)) } else { text.to_owned() }
     }
 }
 
-/// A text in which some letters are written as their escapes.
+/// Escapes the characters for which `escaped` returns true.
 fn shown(text: &str, escaped: impl Fn(char) -> bool) -> String {
     if !text.contains(&escaped) {
         return text.to_owned();
@@ -358,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_are_read_or_named_as_wrong() {
+    fn size_and_label_arguments_are_parsed_or_rejected() {
         assert_eq!(bytes_argument("1GB"), Ok(1_000_000_000));
         assert_eq!(bytes_argument("2 MiB"), Ok(2 << 20));
         assert!(bytes_argument("many").is_err() && bytes_argument("99999999999GB").is_err());
@@ -367,36 +360,36 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_escapes_what_would_end_it() {
+    fn a_selector_escapes_quotes_backslashes_and_newlines() {
         assert_eq!(selector([("a", "x\"\\\n"), ("b", "ü"), ("a", "no")]), r#"{a="x\"\\\n",b="ü"}"#);
     }
 
     #[test]
-    fn a_url_query_escapes_all_but_plain_letters() {
+    fn a_query_string_percent_encodes_reserved_characters() {
         assert_eq!(url_query(&[("query", r#"{a="b c"}"#), ("limit", "5")]), "?query=%7Ba%3D%22b%20c%22%7D&limit=5");
     }
 
     #[test]
-    fn a_terminal_never_obeys_log_text() {
+    fn control_characters_are_escaped_on_a_terminal() {
         let terminal = Paint { terminal: true, colour: false };
         assert_eq!(terminal.safe("a\x1b[2Jb\tc"), "a\\u{1b}[2Jb\tc");
         assert_eq!(terminal.safe("\u{202e}live\u{202c} 👨\u{200d}👩"), "\\u{202e}live\\u{202c} 👨\u{200d}👩");
-        assert_eq!(terminal.level("error", "a\x1bb"), "a\\u{1b}b", "nor where it has no colours");
+        assert_eq!(terminal.level("error", "a\x1bb"), "a\\u{1b}b", "also without colours");
         assert_eq!(Paint::plain().level("error", "a\x1bb"), "a\x1bb");
     }
 
     #[test]
-    fn the_address_of_a_node_is_completed_or_refused() {
+    fn a_node_url_is_normalized_or_rejected() {
         assert_eq!(node_argument("10.0.0.1:3100/"), Ok("http://10.0.0.1:3100".to_owned()));
         assert_eq!(node_argument("http://[::1]:3100"), Ok("http://[::1]:3100".to_owned()));
         for wrong in ["", "not a url", "ht!tp://x", "ftp://x", "http://x/path", "http://x?y=z", "http://"] {
-            assert!(node_argument(wrong).unwrap_err().contains("is not the address of a node"), "{wrong}");
+            assert!(node_argument(wrong).unwrap_err().contains("is not a node URL"), "{wrong}");
         }
         assert_eq!(node_argument("https://logs.example/"), Ok("https://logs.example".to_owned()));
     }
 
     #[test]
-    fn a_cause_that_an_error_says_itself_is_not_said_again() {
+    fn a_cause_already_in_the_message_is_not_repeated() {
         let cause = std::io::Error::from(std::io::ErrorKind::NotFound);
         let error = anyhow::Error::new(cause).context("/nope: entity not found").context("reading");
         assert_eq!(in_words(&error), "reading: /nope: entity not found");

@@ -1,4 +1,4 @@
-//! `millpond node`: the nodes of a cluster, and how they come and go.
+//! `millpond node`: lists, adds, replaces, drains and removes cluster members.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,20 +12,22 @@ use super::admin::{Look, cluster, fitting, member, move_words, post, table, told
 use super::screen::Screen;
 use super::{CredentialsArgs, NodesArgs, ask, default_nodes, fetch, node_argument};
 
-/// How long a node may take to follow its cluster once it belongs to it.
+/// Timeout for a new member to catch up with the cluster metadata.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(120);
-/// What a narrow terminal is not shown, the first first.
+/// Columns to drop on a narrow terminal, in order.
 const SPARED: [&str; 6] = ["ADDRESS", "METADATA", "ZONE", "NAME", "HTTP", "LEADS"];
 
-/// Show the nodes of a cluster, let one join, empty one, remove one
+/// List, add, drain and remove the nodes of a cluster
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond node list
   millpond node add http://10.0.0.4:3100 --to http://10.0.0.1:3100
   millpond node drain 2 && millpond node remove 2
 
-A node joins with an empty data folder and a cluster.toml that has the same name, shards, routing and cookie, and lists
-the node itself and nodes that it can ask. Exit codes: 0 done, 1 not done."#)]
+A new node needs an empty data directory and a cluster.toml with the same name, shards, routing and cookie as the cluster.
+That file must list the new node itself and existing members that it can contact.
+
+Exit codes: 0 success, 1 failure."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -34,31 +36,37 @@ pub(crate) struct Args {
 #[derive(Subcommand, Debug)]
 enum Command {
     List(List),
-    /// Let a node that runs and belongs to no cluster join one
+    /// Add a running node that is not yet a member of any cluster
     Add(Come),
-    /// Let a node of the cluster back in that has lost its data folder
+    /// Readmit a member that has lost its data directory
     Replace(Come),
     Drain(Drain),
-    /// Let a node that was to be emptied hold replicas again
+    /// Cancel a drain, so that the node can hold replicas again
     #[command(after_help = "Example:\n  millpond node undrain 2")]
     Undrain(One),
-    /// Let an empty node leave the cluster for good
+    /// Permanently remove a drained node from the cluster
     #[command(
-        after_help = "Example:\n  millpond node drain 2 && millpond node remove 2\n\nThe id of a node that has left is never used again."
+        after_help = r#"Example:
+  millpond node drain 2 && millpond node remove 2
+
+The ID of a removed node can never be reused."#
     )]
     Remove(One),
 }
 
-/// Show every node, what it holds and leads, and the moves under way
+/// List the nodes, their replica and leader counts, and the replica moves in progress
 #[derive(ClapArgs, Debug)]
 #[command(
     visible_alias = "ls",
-    after_help = "Example:\n  millpond node list --json | jq '.nodes[] | select(.state == \"draining\")'\n\nA terminal that is too narrow for all columns is shown those that matter most; a pipe and --json have them all."
+    after_help = r#"Example:
+  millpond node list --json | jq '.nodes[] | select(.state == "draining")'
+
+A narrow terminal omits the less important columns. Piped output and --json include all of them."#
 )]
 struct List {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print what the node answers
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
 }
@@ -68,34 +76,33 @@ struct List {
   millpond node add http://10.0.0.4:3100 --to http://10.0.0.1:3100
   millpond node replace http://10.0.0.2:3100 --to http://10.0.0.1:3100
 
-The new node is asked who it is, then the cluster is told. `add` is for a node id that was never used; `replace` for a
-node of the cluster that came back with an empty data folder: what it held before is given up and copied anew.
+Both commands fetch the identity of the new node and register it with the cluster. Use `add` for a node ID that has never been
+used. Use `replace` for a member that has restarted with an empty data directory: its old replicas are discarded and rebuilt.
 
-In a secured cluster either a token or a certificate with the role operate is enough."#)]
+In a secured cluster, a token or a certificate with the `operate` role is sufficient."#)]
 struct Come {
-    /// Address of the new node
+    /// URL of the new node
     #[arg(value_name = "URL", value_parser = node_argument)]
     node: String,
-    /// Address of a node of the cluster; give it several times to go on with the next when one fails. MILLPOND_URL sets
-    /// the default
+    /// URL of an existing member; repeat it to fail over to the next member. Can also be set with MILLPOND_URL
     #[arg(long, value_name = "URL", default_values_t = default_nodes(), value_parser = node_argument)]
     to: Vec<String>,
     #[command(flatten)]
     credentials: CredentialsArgs,
-    /// Do not wait until the node follows the cluster
+    /// Do not wait for the node to catch up with the cluster
     #[arg(long)]
     no_wait: bool,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Move everything that a node holds to other nodes
+/// Move all replicas off a node
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Example:
   millpond node drain 2
 
-It waits until the node is empty. Interrupted, the drain goes on; `millpond node undrain 2` ends it."#)]
+Waits until the node is empty. The drain continues if you interrupt the command; cancel it with `millpond node undrain 2`."#)]
 struct Drain {
     #[command(flatten)]
     one: One,
@@ -106,12 +113,12 @@ struct Drain {
 
 #[derive(ClapArgs, Debug)]
 struct One {
-    /// The node's number
+    /// Node ID
     #[arg(value_name = "ID")]
     id: u64,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -142,7 +149,7 @@ async fn list(args: &List) -> Result<()> {
     Ok(())
 }
 
-/// The lines for a screen of so many columns, each with the level whose colour it has.
+/// Returns the output lines for the given terminal width, each with the log level that selects its colour.
 fn lines(cluster: &ClusterReport, width: Option<usize>) -> Vec<(String, Option<&'static str>)> {
     let head = ["NODE", "NAME", "STATE", "LINK", "ZONE", "SHARDS", "LEADS", "METADATA", "ADDRESS", "HTTP"];
     let row = |member: &MemberReport| {
@@ -192,28 +199,28 @@ impl Come {
         NodesArgs::new(vec![self.node.clone()], self.credentials.clone())
     }
 
-    /// The nodes to tell. MILLPOND_URL may also name the new node, which cannot speak for the cluster.
+    /// Returns the existing members. Excludes the new node, which MILLPOND_URL may also list.
     fn cluster(&self) -> NodesArgs {
         let others: Vec<String> = self.to.iter().filter(|url| **url != self.node).cloned().collect();
         self.newcomer().others(if others.is_empty() { self.to.clone() } else { others })
     }
 
-    /// Asks without a need for credentials: a node learns the tokens only after it has joined.
+    /// Fetches the new node's membership from an unauthenticated route, because a node has no tokens until it has joined.
     async fn membership(&self) -> Result<Membership> {
         let answer = fetch(&self.newcomer(), "/livez?format=json").await;
-        let answer = answer.with_context(|| format!("asking {} who it is; does it run?", self.node))?;
+        let answer = answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
         match serde_json::from_slice(&answer) {
             Ok(membership) => Ok(membership),
-            // An older build answers `ok`.
+            // Older versions respond with plain `ok`.
             Err(_) => Ok(self.report().await?.membership()),
         }
     }
 
     async fn report(&self) -> Result<NodeReport> {
-        ask(&self.newcomer(), "/api/v1/node").await.with_context(|| format!("asking {} who it is", self.node))
+        ask(&self.newcomer(), "/api/v1/node").await.with_context(|| format!("cannot get the identity of {}", self.node))
     }
 
-    /// Who the new node is, and the cluster that it may join.
+    /// Returns the identity of the new node and the state of the cluster that it is to join.
     async fn introduce(&self) -> Result<(Applicant, ClusterReport)> {
         let membership = self.membership().await?;
         let target = cluster(&self.cluster()).await?;
@@ -222,7 +229,7 @@ impl Come {
             return Ok((applicant, target));
         }
         let report = self.report().await;
-        let report = report.context("the node belongs to a cluster already; a new one needs an empty data folder")?;
+        let report = report.context("the node already belongs to a cluster; a new node needs an empty data directory")?;
         check_cluster(&report, &target)?;
         Ok((report.applicant(), target))
     }
@@ -231,10 +238,10 @@ impl Come {
 async fn add(args: &Come) -> Result<()> {
     let (applicant, _) = args.introduce().await?;
     let Applicant { node, store, address, zone, .. } = &applicant;
-    ensure!(!address.is_empty(), "node {node} does not say where its peers reach it");
+    ensure!(!address.is_empty(), "node {node} does not report a peer address");
     let body = json!({ "node": node, "store": store, "address": address, "zone": zone });
     post(&args.cluster(), "/api/v1/nodes", &body).await?;
-    come(args, &applicant, "belongs to the cluster").await
+    come(args, &applicant, "was added to the cluster").await
 }
 
 async fn replace(args: &Come) -> Result<()> {
@@ -242,14 +249,14 @@ async fn replace(args: &Come) -> Result<()> {
     let Applicant { node, store, .. } = &applicant;
     member(&target, node.0)?;
     post(&args.cluster(), &format!("/api/v1/nodes/{node}/replace"), &json!({ "store": store })).await?;
-    come(args, &applicant, "is back with another data folder").await
+    come(args, &applicant, "rejoined the cluster with a new data directory").await
 }
 
-/// A node joins one cluster only. If it belongs to this one already, the command is being repeated.
+/// Fails if the node belongs to another cluster. If it already belongs to this one, the command is being retried.
 fn check_cluster(report: &NodeReport, target: &ClusterReport) -> Result<()> {
     match (&report.cluster, &target.cluster) {
         (Some(ours), Some(theirs)) if ours != theirs => {
-            bail!("node {} belongs to cluster {ours}, not to {theirs}: start it with an empty data folder", report.node)
+            bail!("node {} belongs to cluster {ours}, not {theirs}: start it with an empty data directory", report.node)
         }
         (_, _) => Ok(()),
     }
@@ -260,7 +267,7 @@ async fn come(args: &Come, applicant: &Applicant, words: &str) -> Result<()> {
     if !args.no_wait {
         let look = async || Ok(joined(applicant, &args.membership().await?, &cluster(&args.cluster()).await?));
         let waited = wait(Some(FOLLOWS_WITHIN), look).await;
-        waited.with_context(|| format!("node {node} {words}, but does not follow it yet"))?;
+        waited.with_context(|| format!("node {node} {words}, but has not caught up yet"))?;
     }
     told(
         args.json,
@@ -270,26 +277,26 @@ async fn come(args: &Come, applicant: &Applicant, words: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether a node follows its cluster, and the cluster is connected with it.
+/// Checks whether the node is connected to the cluster and has caught up with its metadata.
 fn joined(node: &Applicant, membership: &Membership, cluster: &ClusterReport) -> Look {
     let id = node.node;
     let Ok(member) = member(cluster, id.0) else {
-        return Look::Wait(format!("node {} has not heard of node {id} yet", cluster.seen_from));
+        return Look::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
     };
     if member.store != node.store {
-        return Look::Wait(format!("node {} knows node {id} with its old data folder", cluster.seen_from));
+        return Look::Wait(format!("node {} still has the old data directory of node {id} on record", cluster.seen_from));
     }
     let connected = ["connected", "self"].contains(&member.link.as_str());
     match (membership, connected) {
         (Membership::None(Applicant { waits: Some(waits), .. }), _) => Look::Wait(format!("node {id}: {waits}")),
         (_, false) => {
             let reason = member.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
-            Look::Wait(format!("node {} and node {id}: {}{reason}", cluster.seen_from, member.link))
+            Look::Wait(format!("link from node {} to node {id}: {}{reason}", cluster.seen_from, member.link))
         }
         (Membership::None(_) | Membership::Joining, true) => {
-            Look::Wait(format!("node {id} reads what the cluster has agreed on so far"))
+            Look::Wait(format!("node {id} is catching up with the cluster metadata"))
         }
-        (Membership::Member, true) => Look::Done(format!("node {id} follows")),
+        (Membership::Member, true) => Look::Done(format!("node {id} has caught up")),
     }
 }
 
@@ -297,11 +304,11 @@ async fn drain(Drain { one, no_wait }: &Drain) -> Result<()> {
     let id = one.id;
     post(&one.nodes, &format!("/api/v1/nodes/{id}/drain"), &json!({})).await?;
     if *no_wait {
-        // The drain is agreed on, whether or not the cluster can be looked at.
+        // The drain is committed, so failing to fetch the cluster state is not an error.
         let seen = cluster(&one.nodes).await.ok();
         let why = seen.and_then(|seen| nowhere(&seen, member(&seen, id).ok()?));
         let more = why.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
-        let words = format!("node {id} is being emptied{more}");
+        let words = format!("node {id} is draining{more}");
         told(one.json, &json!({ "node": id, "draining": true, "waits": why }), &words)?;
         return Ok(());
     }
@@ -312,7 +319,7 @@ async fn drain(Drain { one, no_wait }: &Drain) -> Result<()> {
     Ok(())
 }
 
-/// Whether nothing is left on a node; `most` is what it has been seen to hold since it was to be emptied.
+/// Checks whether a node is empty. `most` tracks the highest replica count seen since the drain began.
 fn drained(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> Look {
     let member = match member(cluster, id) {
         Ok(member) => member,
@@ -320,26 +327,26 @@ fn drained(cluster: &ClusterReport, id: u64, most: &mut Option<usize>) -> Look {
     };
     if member.state == "active" {
         return match most {
-            Some(_) => Look::Failed(format!("node {id} is not being emptied any more: somebody has ended the drain")),
-            None => Look::Wait(format!("node {} has not heard of the drain yet", cluster.seen_from)),
+            Some(_) => Look::Failed(format!("the drain of node {id} was cancelled")),
+            None => Look::Wait(format!("node {} does not know about the drain yet", cluster.seen_from)),
         };
     }
     let moves = cluster.moves.iter().filter(|under_way| under_way.from == Some(member.node));
     let moves: Vec<_> = moves.map(|under_way| format!("{} ({})", under_way.shard, under_way.stage)).collect();
     if member.is_empty() && moves.is_empty() {
-        return Look::Done(format!("node {id} is empty; `millpond node remove {id}` lets it leave"));
+        return Look::Done(format!("node {id} is empty; remove it with `millpond node remove {id}`"));
     }
     let left = member.replicas + member.lost + member.joining + usize::from(member.votes);
     let all = *most.insert(left.max(most.unwrap_or(0)));
     let under_way = if moves.is_empty() {
-        nowhere(cluster, member).unwrap_or_else(|| "none under way".to_owned())
+        nowhere(cluster, member).unwrap_or_else(|| "no moves in progress".to_owned())
     } else {
         moves.join(", ")
     };
     Look::Wait(format!("{left} of {all} replicas left on node {id}; {under_way}"))
 }
 
-/// Why the replicas of a node cannot go anywhere, where there are too few other nodes for them.
+/// Returns an explanation if too few other nodes are active to take over the node's replicas.
 fn nowhere(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
     let id = member.node;
     let others = cluster.nodes.iter().filter(|other| other.node != id && other.state == "active").count();
@@ -354,7 +361,7 @@ fn nowhere(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
 
 async fn undrain(args: &One) -> Result<()> {
     post(&args.nodes, &format!("/api/v1/nodes/{}/undrain", args.id), &json!({})).await?;
-    told(args.json, &json!({ "node": args.id, "draining": false }), &format!("node {} holds replicas again", args.id))?;
+    told(args.json, &json!({ "node": args.id, "draining": false }), &format!("node {} can hold replicas again", args.id))?;
     Ok(())
 }
 
@@ -370,12 +377,12 @@ async fn remove(args: &One) -> Result<()> {
     told(
         args.json,
         &json!({ "node": id, "removed": true }),
-        &format!("node {id} has left the cluster; stop its process"),
+        &format!("node {id} was removed from the cluster; stop its process"),
     )?;
     Ok(())
 }
 
-/// What must happen before a node can be removed.
+/// Describes what prevents the removal of a node, if anything.
 fn in_the_way(cluster: &ClusterReport, id: u64) -> Option<String> {
     let member = member(cluster, id).ok()?;
     let moves: Vec<_> = cluster
@@ -384,12 +391,12 @@ fn in_the_way(cluster: &ClusterReport, id: u64) -> Option<String> {
         .filter(|under_way| [under_way.from, under_way.to].contains(&Some(member.node)))
         .map(|under_way| format!("move {} of {}", under_way.id, under_way.shard))
         .collect();
-    let metadata = if member.votes { ", and a vote in the metadata group" } else { "" };
+    let metadata = if member.votes { " and a vote in the metadata group" } else { "" };
     let held = format!("it holds {} shards{metadata}", member.replicas + member.lost);
     match (member.is_empty(), moves.is_empty()) {
         (true, true) => None,
         (true, false) => Some(format!("wait for {}", moves.join(", "))),
-        (false, _) if member.state == "draining" => Some(format!("{held}: the drain is still under way")),
+        (false, _) if member.state == "draining" => Some(format!("{held}: the drain is still in progress")),
         (false, _) => Some(format!("{held}: run `millpond node drain {id}` first")),
     }
 }
@@ -433,21 +440,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_joined_once_it_is_known_connected_and_follows() {
+    fn a_node_has_joined_once_it_is_known_connected_and_caught_up() {
         let waits = |look: Look, word: &str| matches!(&look, Look::Wait(said) if said.contains(word));
         let joined = |node: &NodeReport, cluster: &ClusterReport| {
             joined(&node.clone().applicant(), &node.clone().membership(), cluster)
         };
         let (node, known) = (new_node(), a_cluster(vec![a_member(4, 0)]));
-        assert!(waits(joined(&node, &a_cluster(vec![])), "has not heard of node 4"));
+        assert!(waits(joined(&node, &a_cluster(vec![])), "does not know about node 4"));
         let blank = NodeReport { cluster: None, waits: Some("waiting for node 1".to_owned()), ..node.clone() };
         assert!(waits(joined(&blank, &known), "waiting for node 1"));
         let apart = MemberReport { link: "refused".to_owned(), reason: Some("why".to_owned()), ..a_member(4, 0) };
         assert!(waits(joined(&node, &a_cluster(vec![apart])), "refused: why"));
-        assert!(waits(joined(&NodeReport { state: None, ..node.clone() }, &known), "reads what"));
+        assert!(waits(joined(&NodeReport { state: None, ..node.clone() }, &known), "is catching up"));
         let replaced = MemberReport { store: "1".repeat(32), ..a_member(4, 0) };
-        assert!(waits(joined(&node, &a_cluster(vec![replaced])), "old data folder"));
-        assert_eq!(joined(&node, &known), Look::Done("node 4 follows".to_owned()));
+        assert!(waits(joined(&node, &a_cluster(vec![replaced])), "old data directory"));
+        assert_eq!(joined(&node, &known), Look::Done("node 4 has caught up".to_owned()));
     }
 
     #[test]
@@ -456,44 +463,44 @@ mod tests {
         assert!(check_cluster(&new_node(), &target).is_ok());
         assert!(check_cluster(&NodeReport { cluster: None, ..new_node() }, &target).is_ok());
         let other = NodeReport { cluster: Some("d".to_owned()), ..new_node() };
-        assert!(check_cluster(&other, &target).unwrap_err().to_string().contains("empty data folder"));
+        assert!(check_cluster(&other, &target).unwrap_err().to_string().contains("empty data directory"));
     }
 
     #[test]
-    fn a_drain_goes_on_until_nothing_is_left_and_no_move_is_under_way() {
+    fn a_drain_finishes_when_no_replicas_or_moves_remain() {
         let mut most = None;
         let heard = drained(&a_cluster(vec![a_member(2, 0)]), 2, &mut most);
-        assert!(matches!(&heard, Look::Wait(said) if said.contains("has not heard")), "{heard:?}");
+        assert!(matches!(&heard, Look::Wait(said) if said.contains("does not know about the drain")), "{heard:?}");
         let draining = |replicas, votes| MemberReport { state: "draining".to_owned(), votes, ..a_member(2, replicas) };
         let others = || [1, 3, 4].map(|id| a_member(id, 3)).to_vec();
         let mut look = |replicas, votes, moves: Vec<MoveReport>| {
             let nodes = [others(), vec![draining(replicas, votes)]].concat();
             drained(&ClusterReport { moves, ..a_cluster(nodes) }, 2, &mut most)
         };
-        assert_eq!(look(3, true, vec![]), Look::Wait("4 of 4 replicas left on node 2; none under way".to_owned()));
-        let Look::Wait(said) = look(1, false, vec![a_move(2)]) else { panic!("it is not over") };
+        assert_eq!(look(3, true, vec![]), Look::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned()));
+        let Look::Wait(said) = look(1, false, vec![a_move(2)]) else { panic!("the drain should still be in progress") };
         assert_eq!(said, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
         assert!(matches!(look(0, false, vec![a_move(2)]), Look::Wait(_)));
         assert!(matches!(look(0, false, vec![a_move(3)]), Look::Done(_)));
         let ended = a_cluster(vec![a_member(2, 1)]);
-        assert!(matches!(drained(&ended, 2, &mut most), Look::Failed(said) if said.contains("ended the drain")));
+        assert!(matches!(drained(&ended, 2, &mut most), Look::Failed(said) if said.contains("was cancelled")));
     }
 
     #[test]
-    fn a_drain_that_has_nowhere_to_go_says_what_to_do() {
+    fn a_drain_without_enough_target_nodes_suggests_a_fix() {
         let look = |others: &[u64], replicas| {
             let draining = MemberReport { state: "draining".to_owned(), ..a_member(2, replicas) };
             let nodes = others.iter().map(|id| a_member(*id, 3)).chain([draining]).collect();
-            let Look::Wait(said) = drained(&a_cluster(nodes), 2, &mut None) else { panic!("it is not over") };
+            let Look::Wait(said) = drained(&a_cluster(nodes), 2, &mut None) else { panic!("the drain should still be in progress") };
             said
         };
         let said = look(&[1, 3], 3);
         assert!(said.contains("3 copies and 2 other nodes are active") && said.contains("undrain 2"), "{said}");
-        assert!(look(&[1, 3, 4], 3).ends_with("none under way"));
+        assert!(look(&[1, 3, 4], 3).ends_with("no moves in progress"));
     }
 
     #[test]
-    fn what_is_in_the_way_of_a_removal_is_said() {
+    fn a_blocked_removal_reports_the_reason() {
         let way = |member: MemberReport, moves| in_the_way(&ClusterReport { moves, ..a_cluster(vec![member]) }, 2);
         assert_eq!(way(a_member(2, 3), vec![]).unwrap(), "it holds 3 shards: run `millpond node drain 2` first");
         let draining = MemberReport { state: "draining".to_owned(), votes: true, ..a_member(2, 0) };

@@ -1,4 +1,4 @@
-//! The range of time that a search looks at: `--since`, `--from` and `--to`.
+//! The time range arguments of queries: `--since`, `--from` and `--to`.
 
 use std::time::Duration;
 
@@ -8,25 +8,24 @@ use millpond_actors::moment;
 
 use super::now;
 
-/// From when to when.
+/// A time range.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RangeArgs {
-    /// How far back to look, from --to: 90s, 15m, 1h30m, 2d
+    /// Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = moment::parse_duration)]
     since: Duration,
-    /// Where to begin, instead of --since: RFC 3339, seconds or nanoseconds since 1970, now, or 15m for so long ago
-    #[arg(long, value_name = "MOMENT", value_parser = moment_argument, conflicts_with = "since")]
+    /// Start of the range, instead of --since: RFC 3339, Unix time in seconds or nanoseconds, `now`, or a duration ago such as 15m
+    #[arg(long, value_name = "TIME", value_parser = moment_argument, conflicts_with = "since")]
     from: Option<i64>,
-    /// Where to end; now if not given
-    #[arg(long, value_name = "MOMENT", value_parser = moment_argument)]
+    /// End of the range, in the same formats as --from; defaults to now
+    #[arg(long, value_name = "TIME", value_parser = moment_argument)]
     to: Option<i64>,
 }
 
 impl RangeArgs {
-    /// Beginning and end in nanoseconds since the Unix epoch. Ends are not included, so that of now is one past it.
+    /// Returns the start and end in nanoseconds since the Unix epoch. The end is exclusive, so it defaults to one nanosecond after now.
     ///
-    /// # Errors
-    /// It ends before it begins.
+    /// Fails if the range ends before it starts.
     pub(crate) fn bounds(&self) -> Result<(i64, i64), clap::Error> {
         let to = self.to.unwrap_or_else(|| now() + 1);
         let since = i64::try_from(self.since.as_nanos()).unwrap_or(i64::MAX);
@@ -35,17 +34,17 @@ impl RangeArgs {
             return Ok((from, to));
         }
         let (from, to) = (moment::format(from), moment::format(to));
-        let what = format!("the range ends at {to}, before it begins at {from}\n");
+        let what = format!("the range ends at {to}, before it starts at {from}\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, what))
     }
 }
 
-/// A moment given on the command line.
+/// Parses an absolute or relative time argument.
 fn moment_argument(text: &str) -> Result<i64, String> {
     moment_at(text, now()).ok_or_else(|| {
         format!(
-            "`{text}` is not a moment; write RFC 3339 such as 2026-11-21T08:00:00Z, seconds or nanoseconds since 1970, \
-             now, or 15m for fifteen minutes ago"
+            "`{text}` is not a valid time; use RFC 3339 such as 2026-11-21T08:00:00Z, Unix time in seconds or nanoseconds, now, or \
+             15m for fifteen minutes ago"
         )
     })
 }
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_a_date_a_number_now_or_so_long_ago() {
+    fn a_time_is_a_date_a_number_now_or_a_duration_ago() {
         let now = 1_700_000_000_000_000_000;
         let second = 1_000_000_000;
         for (text, expected) in [
@@ -82,15 +81,15 @@ mod tests {
         ] {
             assert_eq!(moment_at(text, now), expected, "{text}");
         }
-        assert!(moment_argument("soon").unwrap_err().contains("`soon` is not a moment"));
+        assert!(moment_argument("soon").unwrap_err().contains("`soon` is not a valid time"));
     }
 
     #[test]
-    fn a_range_ends_where_it_is_told_and_begins_since() {
+    fn since_counts_back_from_the_end_of_the_range() {
         let range = |from, to| RangeArgs { since: Duration::from_secs(60), from, to };
         assert_eq!(range(None, Some(100_000_000_000)).bounds().unwrap(), (40_000_000_000, 100_000_000_000));
         assert_eq!(range(Some(7), Some(9)).bounds().unwrap(), (7, 9));
-        assert!(range(Some(9), Some(7)).bounds().unwrap_err().to_string().contains("before it begins"));
+        assert!(range(Some(9), Some(7)).bounds().unwrap_err().to_string().contains("before it starts"));
         let (from, to) = range(None, None).bounds().unwrap();
         assert_eq!(to - from, 60_000_000_000);
     }

@@ -1,4 +1,4 @@
-//! `millpond rebalance`: which replicas should move, and moving them.
+//! `millpond rebalance`: shows or starts the replica moves that balance the cluster.
 
 use std::process::ExitCode;
 
@@ -11,21 +11,23 @@ use serde_json::json;
 use super::admin::{Look, cluster, post, table, told, wait};
 use super::{NodesArgs, ask};
 
-/// Even out zones, replicas and bytes between the nodes, and repair what can be repaired
+/// Balance replicas and bytes across nodes and zones, and replace lost replicas
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond rebalance --dry-run                   the moves that should begin now
-  millpond rebalance                             begin them, and those that follow, and wait until nothing is left to move
+  millpond rebalance --dry-run     show the moves that would start now
+  millpond rebalance               start moves until the cluster is balanced, and wait for them
 
-A cluster does this by itself unless `rebalance = false` stands in cluster.toml. Few moves run at once, so that writes do not
-wait for copies. Exit codes: 0 nothing is left to move, or the plan was shown; 1 the cluster did not agree."#)]
+The cluster rebalances automatically unless cluster.toml sets `rebalance = false`. Only a few moves run at a time, so that
+the transfers do not delay writes.
+
+Exit codes: 0 no moves remain or the plan was shown, 1 the cluster did not accept the request."#)]
 pub(crate) struct Args {
-    /// Show the plan and change nothing
+    /// Show the planned moves without starting them
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -44,27 +46,27 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let said = wait(None, async || {
         let wishes: Vec<WishReport> = ask(&args.nodes, "/api/v1/rebalance").await?;
         let under_way = cluster(&args.nodes).await?.moves.len();
-        // Between two moves the plan may be empty for a moment: what was reported is a moment old.
+        // The plan can be briefly empty between two moves, because it is based on slightly stale reports.
         still = if wishes.is_empty() && under_way == 0 { still + 1 } else { 0 };
         if still > LOOKS_AT_REST {
-            return Ok(Look::Done("nothing is left to move".to_owned()));
+            return Ok(Look::Done("no moves remaining".to_owned()));
         }
         if !wishes.is_empty() {
             post(&args.nodes, "/api/v1/rebalance", &json!({})).await?;
         }
-        Ok(Look::Wait(format!("{under_way} moves under way, {} should begin", wishes.len())))
+        Ok(Look::Wait(format!("{under_way} moves in progress, {} planned", wishes.len())))
     })
     .await?;
     told(args.json, &json!({ "done": true }), &said)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Looks that must find nothing to do, half a second apart.
+/// Number of consecutive idle polls, half a second apart, after which rebalancing counts as finished.
 const LOOKS_AT_REST: u32 = 6;
 
 fn lines(wishes: &[WishReport]) -> Vec<String> {
     if wishes.is_empty() {
-        return vec!["nothing should move".to_owned()];
+        return vec!["no moves needed".to_owned()];
     }
     let node = |node: Option<NodeId>| node.map_or_else(|| "-".to_owned(), |node| node.to_string());
     let head = ["SHARD", "FROM", "TO", "WHY"].map(str::to_owned).to_vec();
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_a_table_and_no_plan_a_sentence() {
+    fn a_plan_is_printed_as_a_table_and_an_empty_plan_as_a_message() {
         let wish =
             |shard: &str, from, to, why: &str| WishReport { shard: shard.to_owned(), from, to, why: why.to_owned() };
         let wishes = [
@@ -88,6 +90,6 @@ mod tests {
             lines(&wishes),
             ["SHARD     FROM  TO  WHY", "shard-3   1     4   rebalance", "shard-12  -     5   replication"]
         );
-        assert_eq!(lines(&[]), ["nothing should move"]);
+        assert_eq!(lines(&[]), ["no moves needed"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `millpond replication`: how many copies each shard has.
+//! `millpond replication`: changes the replication factor.
 
 use std::process::ExitCode;
 
@@ -10,23 +10,26 @@ use serde_json::json;
 use super::NodesArgs;
 use super::admin::{agreed, post, told};
 
-/// Keep each shard in 1, 3 or 5 copies from now on
+/// Set the replication factor to 1, 3 or 5
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Example:
-  millpond replication 5                         copies are made on nodes that have none, one move after the other
-  millpond shard list                            shows how far it is
+#[command(after_help = r#"Examples:
+  millpond replication 5     add replicas on nodes that have none, one move at a time
+  millpond shard list        show the progress
 
-As many nodes must be active. On a terminal you are asked before you give up all but one copy. Exit codes: 0 the cluster has agreed, 1 it has not."#)]
+The cluster must have at least as many active nodes as the replication factor. On a terminal, setting it to 1 asks for
+confirmation.
+
+Exit codes: 0 the change was committed, 1 it was not."#)]
 pub(crate) struct Args {
-    /// How many copies
+    /// Number of replicas of each shard
     #[arg(value_parser = PossibleValuesParser::new(["1", "3", "5"]))]
     copies: String,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -34,9 +37,9 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let copies: u32 = args.copies.parse()?;
     if copies == 1 {
-        agreed(args.yes, "With one copy, the records of a node that is lost are lost.")?;
+        agreed(args.yes, "With a replication factor of 1, losing a node loses its records.")?;
     }
     post(&args.nodes, "/api/v1/replication", &json!({ "copies": copies })).await?;
-    told(args.json, &json!({ "copies": copies }), &format!("each shard shall have {copies} copies"))?;
+    told(args.json, &json!({ "copies": copies }), &format!("replication factor set to {copies}"))?;
     Ok(ExitCode::SUCCESS)
 }

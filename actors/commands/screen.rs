@@ -1,5 +1,4 @@
-//! Where the answer of a search goes: to a terminal, through a pager where it is longer than the terminal is high, or
-//! into a pipe.
+//! Writes query results to a terminal or pipe. Uses a pager if they do not fit on the terminal.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::{Command, Stdio};
@@ -9,23 +8,22 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::Paint;
 use super::width::columns;
 
-/// A terminal that does not say how large it is.
+/// Columns and rows to assume if the terminal does not report its size.
 const SIZE_UNKNOWN: (usize, usize) = (80, 24);
-/// What a shell answers where it cannot run the command, or does not find it.
+/// Shell exit codes for a command that is not executable or not found.
 const NOT_RUN: [i32; 2] = [126, 127];
 
-/// Standard output as it is.
+/// The properties of standard output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Screen {
     pub(crate) paint: Paint,
-    /// Whether letters outside of ASCII are shown.
+    /// Whether the locale supports UTF-8.
     pub(crate) unicode: bool,
     /// Columns and rows of the terminal; `None` for a pipe.
     size: Option<(usize, usize)>,
 }
 
 impl Screen {
-    /// What standard output is.
     pub(crate) fn stdout() -> Self {
         let size = io::stdout().is_terminal().then(|| {
             let size = rustix::termios::tcgetwinsize(io::stdout());
@@ -37,33 +35,30 @@ impl Screen {
         Self { paint: Paint::stdout(), unicode, size }
     }
 
-    /// Columns of the terminal; `None` for a pipe.
+    /// Returns the terminal width, or `None` for a pipe.
     pub(crate) fn width(&self) -> Option<usize> {
         self.size.map(|(width, _)| width)
     }
 
-    /// Rows of the terminal; `None` for a pipe.
+    /// Returns the terminal height, or `None` for a pipe.
     pub(crate) fn height(&self) -> Option<usize> {
         self.size.map(|(_, height)| height)
     }
 
-    /// The columns that a drawing may take: those of the terminal; for a pipe what `COLUMNS` says, or 80.
+    /// Returns the width available for a chart: the terminal width, or for a pipe `COLUMNS` or 80.
     pub(crate) fn canvas(&self) -> usize {
         let told = || std::env::var("COLUMNS").ok()?.parse().ok().filter(|columns| *columns > 0);
         self.width().or_else(told).unwrap_or(SIZE_UNKNOWN.0)
     }
 
-    /// Says that an answer is empty, where a person looks at both standard output and standard error.
+    /// Reports an empty result if both standard output and standard error are terminals.
     pub(crate) fn say_nothing_found(&self) {
         if self.size.is_some() && io::stderr().is_terminal() {
             eprintln!("nothing found");
         }
     }
 
-    /// Writes an answer; on a terminal that is too low for it through `$PAGER`, where `paged`.
-    ///
-    /// # Errors
-    /// Where writing fails.
+    /// Writes `text`. Uses `$PAGER` if `paged` is set and the text is taller than the terminal.
     pub(crate) fn show(&self, text: &[u8], paged: bool) -> io::Result<()> {
         if let Some((width, height)) = self.size.filter(|_| paged)
             && rows(text, width) >= height
@@ -78,26 +73,26 @@ impl Screen {
     }
 }
 
-/// Whether a locale such as `en_GB.UTF-8` says that text is UTF-8.
+/// Returns true if a locale such as `en_GB.UTF-8` uses UTF-8.
 fn is_utf8(locale: &str) -> bool {
     let locale = locale.to_ascii_lowercase();
     locale.contains("utf-8") || locale.contains("utf8")
 }
 
-/// The command that pages, as `PAGER` names it; none where it is set to nothing or to `cat`.
+/// Returns the pager command for a value of `PAGER`, or `None` if it is empty or `cat`.
 fn pager(named: Option<String>) -> Option<String> {
     let command = named.unwrap_or_else(|| "less -FRX".to_owned());
     let command = command.trim();
     (!command.is_empty() && command != "cat").then(|| command.to_owned())
 }
 
-/// The rows that a text takes on a terminal: long lines are wrapped, escape sequences take no room.
+/// Returns the number of terminal rows that `text` occupies. Long lines wrap, and escape sequences have no width.
 fn rows(text: &[u8], width: usize) -> usize {
     let text = String::from_utf8_lossy(text);
     text.lines().map(|line| visible(line).div_ceil(width).max(1)).sum()
 }
 
-/// The columns that a line takes, its colours left out.
+/// Returns the display width of a line, ignoring colour sequences.
 fn visible(line: &str) -> usize {
     let mut plain = String::with_capacity(line.len());
     let mut colour = false;
@@ -112,9 +107,9 @@ fn visible(line: &str) -> usize {
     columns(&plain)
 }
 
-/// Hands a text to a pager and waits until whoever reads it has enough; whether the pager could be run.
+/// Pipes `text` to a pager and waits for it to exit. Returns false if the pager could not be run.
 fn page(command: &str, text: &[u8]) -> io::Result<bool> {
-    // From here on Ctrl-C is for the pager alone, which the terminal tells as well.
+    // Ignore Ctrl-C in this process. The terminal also sends it to the pager, which handles it.
     let _held = signal(SignalKind::interrupt())?;
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(command).stdin(Stdio::piped());
@@ -122,7 +117,7 @@ fn page(command: &str, text: &[u8]) -> io::Result<bool> {
         shell.env("LESS", "FRX");
     }
     let Ok(mut pager) = shell.spawn() else { return Ok(false) };
-    let mut input = pager.stdin.take().expect("it is piped");
+    let mut input = pager.stdin.take().expect("stdin is piped");
     let written = input.write_all(text);
     drop(input);
     let status = pager.wait()?;
@@ -130,7 +125,7 @@ fn page(command: &str, text: &[u8]) -> io::Result<bool> {
         return Ok(false);
     }
     match written {
-        // Who closes the pager has read enough.
+        // The user may quit the pager before it has read everything.
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
         Err(_) | Ok(()) => Ok(true),
     }
@@ -141,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_take_no_room_and_long_lines_wrap() {
+    fn colours_have_no_width_and_long_lines_wrap() {
         assert_eq!(rows(b"\x1b[1;31mabcde\x1b[0m\n", 5), 1);
         assert_eq!(rows(b"abcdef\n\nx", 5), 4);
         assert_eq!(rows("äöüäö\n".as_bytes(), 5), 1);
@@ -149,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pager_is_less_unless_another_is_named_or_none() {
+    fn the_pager_defaults_to_less_and_can_be_changed_or_disabled() {
         assert_eq!(pager(None).as_deref(), Some("less -FRX"));
         assert_eq!(pager(Some("more".to_owned())).as_deref(), Some("more"));
         assert_eq!(pager(Some(" ".to_owned())), None);
@@ -157,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn the_locale_says_whether_text_is_utf8() {
+    fn utf8_support_is_detected_from_the_locale() {
         assert!(is_utf8("en_GB.UTF-8") && is_utf8("C.utf8"));
         assert!(!is_utf8("C") && !is_utf8("de_DE.ISO-8859-1"));
     }
 
     #[tokio::test]
-    async fn a_pager_that_cannot_be_run_leaves_the_text_to_the_terminal() {
+    async fn a_pager_that_cannot_be_run_is_detected() {
         assert!(!page("/nowhere/pager", b"text\n").unwrap());
         assert!(page("cat > /dev/null", b"text\n").unwrap());
         assert!(page("true", &vec![b'x'; 1 << 20]).unwrap(), "a pager may be closed before the end");

@@ -1,5 +1,4 @@
-//! What the commands that search have in common: they ask the nodes in turn, and say by their exit code whether they
-//! found anything, where that is asked for.
+//! Helpers for query commands: requests with failover, syntax error markers, and `--fail-empty` exit codes.
 
 use std::io;
 use std::process::ExitCode;
@@ -12,14 +11,14 @@ use hyper::{Method, StatusCode};
 use super::width::columns;
 use super::{NodesArgs, in_words, silence, unanswered, url_query};
 
-/// A node ends a query before.
+/// Longer than the node's own query timeout.
 const PATIENCE: Duration = Duration::from_secs(65);
-/// Exit codes of grep.
+/// The exit codes that grep uses.
 const NOTHING_FOUND: u8 = 1;
 const FAILED: u8 = 2;
 
-/// What the first node that can answers to a request below `/loki/api/v1/`. A refusal is an answer. Where it says at which
-/// place of `query` something is wrong, the place is shown.
+/// Requests `path` under `/loki/api/v1/` from each node until one succeeds. A 4xx response is final. If it is a parse error, its position
+/// in `query` is marked.
 pub(super) async fn ask(nodes: &NodesArgs, path: &str, pairs: &[(&str, &str)], query: Option<&str>) -> Result<Bytes> {
     let client = nodes.client(PATIENCE)?;
     let (mut silent, mut failed) = (Vec::new(), None);
@@ -38,7 +37,7 @@ pub(super) async fn ask(nodes: &NodesArgs, path: &str, pairs: &[(&str, &str)], q
     Err(failed.map_or_else(|| unanswered(&silent), Error::msg))
 }
 
-/// What a node refuses, in words; a mistake in the query with the place of it.
+/// Formats an error response. For a parse error, marks the position in the query.
 pub(super) fn refused(node: &str, status: StatusCode, text: &str, query: Option<&str>) -> String {
     match query.and_then(|query| pointed(text, query)) {
         Some(place) => format!("{text}\n{place}"),
@@ -46,7 +45,7 @@ pub(super) fn refused(node: &str, status: StatusCode, text: &str, query: Option<
     }
 }
 
-/// The line of a query that an error speaks of, and below it a mark at the place; none where it speaks of none.
+/// Returns the query line that a parse error refers to, with a caret under the column. Returns `None` if the error has no position.
 pub(super) fn pointed(error: &str, query: &str) -> Option<String> {
     let (line, rest) = error.split_once("parse error at line ")?.1.split_once(", col ")?;
     let (line, column): (usize, usize) = (line.parse().ok()?, rest.split_once(':')?.0.parse().ok()?);
@@ -58,16 +57,15 @@ pub(super) fn pointed(error: &str, query: &str) -> Option<String> {
     Some(format!("  {text}\n  {:mark$}^", ""))
 }
 
-/// A text as one part of a path.
+/// Percent-encodes text as a single URL path segment.
 pub(super) fn path_part(text: &str) -> String {
     let query = url_query(&[("", text)]);
     query.strip_prefix("?=").unwrap_or(&query).to_owned()
 }
 
-/// The exit code of a search, given whether it found anything; with `--fail-empty` that of grep.
+/// Returns the exit code for a query, given whether it found anything.
 ///
-/// # Errors
-/// The search's, where its code is that of every command.
+/// With `fail_empty` the codes are those of grep. Otherwise errors are passed on to the caller.
 pub(super) fn code(found: Result<bool>, fail_empty: bool) -> Result<ExitCode> {
     match found {
         Ok(false) if fail_empty => Ok(NOTHING_FOUND.into()),
@@ -80,7 +78,7 @@ pub(super) fn code(found: Result<bool>, fail_empty: bool) -> Result<ExitCode> {
     }
 }
 
-/// Whether who reads standard output has closed it, as `head` does.
+/// Returns true if the error is a broken pipe, as with `| head`.
 pub(crate) fn is_closed_pipe(error: &Error) -> bool {
     error.root_cause().downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == io::ErrorKind::BrokenPipe)
 }
@@ -90,31 +88,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_part_has_no_slash() {
+    fn a_path_segment_is_percent_encoded() {
         assert_eq!(path_part("service_name"), "service_name");
         assert_eq!(path_part("a/b?="), "a%2Fb%3F%3D");
     }
 
     #[test]
-    fn a_mistake_is_shown_at_its_place() {
+    fn a_parse_error_is_marked_at_its_position() {
         let error = |line, column| format!("parse error at line {line}, col {column}: syntax error: expected a string");
         assert_eq!(pointed(&error(1, 5), r#"{a="b"}"#).unwrap(), "  {a=\"b\"}\n      ^");
         let wide = pointed(&error(2, 5), "{a=\"日本\"}\n| 日本= x").unwrap();
-        assert_eq!(wide, "  | 日本= x\n        ^", "two columns each");
-        assert_eq!(pointed(&error(1, 3), "{\n").unwrap(), "  {\n    ^", "behind the end");
+        assert_eq!(wide, "  | 日本= x\n        ^", "wide characters take two columns");
+        assert_eq!(pointed(&error(1, 3), "{\n").unwrap(), "  {\n    ^", "past the end of the line");
         assert_eq!(pointed("too many series", "{}"), None);
         assert_eq!(pointed(&error(0, 0), "{}"), None);
     }
 
     #[test]
-    fn a_search_that_finds_nothing_fails_where_asked() {
+    fn an_empty_result_fails_only_with_fail_empty() {
         let same = |code: ExitCode, expected: u8| format!("{code:?}") == format!("{:?}", ExitCode::from(expected));
         assert!(same(code(Ok(false), false).unwrap(), 0));
         assert!(same(code(Ok(true), true).unwrap(), 0));
         assert!(same(code(Ok(false), true).unwrap(), 1));
         assert!(same(code(Err(anyhow::anyhow!("no node")), true).unwrap(), 2));
-        assert!(code(Err(anyhow::anyhow!("no node")), false).is_err(), "code 1, as of every command");
+        assert!(code(Err(anyhow::anyhow!("no node")), false).is_err(), "the error is passed on, which exits with 1");
         let closed = || Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
-        assert!(code(closed(), true).is_err(), "who closed the pipe has found enough");
+        assert!(code(closed(), true).is_err(), "a closed pipe is passed on, which exits with 0");
     }
 }

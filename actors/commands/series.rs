@@ -1,4 +1,4 @@
-//! `millpond series`: the label sets of the streams that a selector matches.
+//! `millpond series`: lists the label sets of the streams that match a selector.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -12,18 +12,18 @@ use super::selector;
 /// List the streams that match a selector
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond series '{service_name="api"}'                  the streams of a service
-  millpond series '{level="error"}' '{level="warn"}'      those of either
-  millpond series '{}' --since 15m                        every stream
+  millpond series '{service_name="api"}'                list the streams of one service
+  millpond series '{level="error"}' '{level="warn"}'    list the streams that match either selector
+  millpond series '{}' --since 15m                      list all streams
   millpond series '{host=~"web-.*"}' --json | jq -r '.data[].host'
 
-A line is the labels of one stream, written as a selector of it. Of the streams with records in the range, as far as the
-index of their blocks tells.
+Prints one line per stream that has records in the time range, with its labels formatted as a selector. The result comes from
+the block index, so it can include streams whose records lie just outside the range.
 
-Exit codes: 0 answered, also when nothing was found; 1 failed; 2 wrong usage. With --fail-empty as grep has them:
-0 something was found; 1 nothing was; 2 failed, or wrong usage."#)]
+Exit codes: 0 success (even if nothing was found), 1 failure, 2 usage error. With --fail-empty, as in grep: 0 something was
+found, 1 nothing was found, 2 failure or usage error."#)]
 pub(crate) struct Args {
-    /// Stream selectors: a stream is listed that any of them matches
+    /// Stream selectors; a stream is listed if it matches any of them
     #[arg(value_name = "SELECTOR", required = true)]
     selectors: Vec<String>,
     #[command(flatten)]

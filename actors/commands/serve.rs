@@ -1,4 +1,4 @@
-//! `millpond serve`: runs one node until it is asked to stop.
+//! `millpond serve`: runs a node until it is stopped by a signal or fails.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,50 +16,51 @@ use millpond_actors::host::telemetry;
 use millpond_actors::supervision::Outcome;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A configuration that cannot be used (EX_CONFIG of sysexits).
+/// Invalid configuration (`EX_CONFIG` in sysexits.h).
 const EX_CONFIG: u8 = 78;
-/// Something that may pass, as a port that is taken (EX_TEMPFAIL).
+/// A temporary failure, such as a port in use (`EX_TEMPFAIL` in sysexits.h).
 const EX_TEMPFAIL: u8 = 75;
 
-/// Run one node
+/// Run a node
 #[derive(Parser, Debug)]
 #[command(after_help = r#"Examples:
   millpond serve                                             one node on 127.0.0.1:3100, data in ./millpond-data
   millpond serve --data /var/lib/millpond
-  millpond serve --config cluster-config/three/node-1.toml   one of three; start node-2 and node-3 likewise
+  millpond serve --config cluster-config/three/node-1.toml   one of three nodes; start node-2 and node-3 the same way
 
-Signals: SIGTERM and SIGINT stop the node; SIGHUP reads the settings again and says what a restart would change.
+SIGTERM and SIGINT stop the node gracefully. SIGHUP rereads the configuration and logs what a restart would change.
 
 Exit codes:
-   0  stopped by SIGTERM or SIGINT, leadership handed over, everything answered
-  70  an actor's restart budget was spent
-  74  the log could not be written or synced; start the node again, recovery decides what is durable
-  75  an address or the data folder is in use
-  76  the data folder is damaged, or is not the one that the cluster knows for this node
-  78  the configuration cannot be used"#)]
+   0  stopped by SIGTERM or SIGINT, after transferring leadership and finishing open requests
+  70  an actor exhausted its restart budget
+  74  the write-ahead log could not be written or synced; restart the node to run recovery
+  75  an address or the data directory is in use; or the data directory is a stale copy and
+      the node could not restart itself to quarantine it, so start the node again
+  76  the data directory is damaged, or is not the one that the cluster has on record for this node
+  78  the configuration is invalid"#)]
 pub(crate) struct Args {
-    /// Node file; without one, a single node with defaults
+    /// Node configuration file; if omitted, runs a single node with default settings
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Data folder
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory
+    #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Node number
+    /// Node ID
     #[arg(long, value_name = "N")]
     id: Option<u64>,
-    /// Listen for HTTP here
+    /// Address to listen on for HTTP
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<std::net::SocketAddr>,
-    /// Allow addresses that others can reach although there is no TLS and no authentication
+    /// Allow listening on non-loopback addresses without TLS or authentication
     #[arg(long)]
     insecure: bool,
-    /// Allow `millpond crash`
+    /// Enable fault injection with `millpond crash`
     #[arg(long)]
     fault_injection: bool,
-    /// What the node's own log lines look like
+    /// Format of the node's own log output
     #[arg(long, value_name = "auto|pretty|json", value_parser = log_format)]
     log_format: Option<LogFormat>,
-    /// Stop when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true)]
     die_with_parent: bool,
 }
@@ -69,7 +70,7 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
         "auto" => Ok(LogFormat::Auto),
         "pretty" => Ok(LogFormat::Pretty),
         "json" => Ok(LogFormat::Json),
-        other => Err(format!("`{other}` is none of auto, pretty, json")),
+        other => Err(format!("`{other}` is not a log format; use auto, pretty or json")),
     }
 }
 
@@ -78,7 +79,7 @@ impl Args {
         settings::load(self.config.as_deref(), |node| self.change(node))
     }
 
-    /// What the command line says goes before what the file says.
+    /// Applies the command-line flags, which override the file.
     fn change(&self, node: &mut NodeFile) {
         node.data = self.data.clone().or(node.data.take());
         node.id = self.id.map(NodeId).or(node.id);
@@ -93,11 +94,10 @@ impl Args {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     if args.die_with_parent {
         let kill = Some(rustix::process::Signal::KILL);
-        rustix::process::set_parent_process_death_signal(kill).context("cannot ask to die with the parent")?;
+        rustix::process::set_parent_process_death_signal(kill).context("cannot set the parent death signal")?;
     }
     let config = match args.settings() {
         Ok(config) => config,
@@ -113,7 +113,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
     let (http, name) = (config.node.http, config.node.name.clone());
     let scheme = if config.node.tls.as_ref().is_some_and(|tls| tls.clients != TlsMode::Off) { "https" } else { "http" };
-    // Asked for before the node runs, so that no signal finds the default action.
+    // Install the handlers before starting the node, so that no signal triggers its default action.
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
@@ -134,13 +134,13 @@ async fn serve(args: &Args, config: Config) -> anyhow::Result<ExitCode> {
     match outcome {
         Outcome::Stopped => Ok(ExitCode::SUCCESS),
         Outcome::Failed(reason) => {
-            eprintln!("error: the node stops: {reason}");
+            eprintln!("error: the node stopped: {reason}");
             Ok(ExitCode::from(End::Supervision as u8))
         }
     }
 }
 
-/// Reads the settings again, as `systemctl reload` asks, and says what of them counts from the next start on.
+/// Rereads the configuration on SIGHUP (`systemctl reload`) and logs the changes. They take effect at the next start.
 fn read_again(args: &Args, runs_with: &str) {
     match args.settings() {
         Ok(config) => {
@@ -148,17 +148,17 @@ fn read_again(args: &Args, runs_with: &str) {
             let changed: Vec<&str> =
                 read.lines().filter(|line| !runs_with.lines().any(|known| known == *line)).collect();
             if changed.is_empty() {
-                tracing::info!("the settings are those that the node runs with");
+                tracing::info!("the configuration is unchanged");
             } else {
-                tracing::info!(changed = changed.join(", "), "restart the node to use the settings that changed");
+                tracing::info!(changed = changed.join(", "), "the configuration has changed; restart the node to apply it");
             }
         }
-        Err(error) => tracing::warn!(%error, "the settings cannot be used; the node goes on with those it has"),
+        Err(error) => tracing::warn!(%error, "the configuration is invalid; the node keeps its current settings"),
     }
 }
 
 async fn stop(running: Running, signal: &str) -> Outcome {
-    tracing::info!(signal, "stopping: others take over what this node leads");
+    tracing::info!(signal, "stopping: transferring leadership to other nodes");
     let outcome = running.stop(signal).await;
     tracing::info!("stopped");
     outcome
@@ -166,7 +166,7 @@ async fn stop(running: Running, signal: &str) -> Outcome {
 
 fn failed(error: &BootError) -> ExitCode {
     eprintln!("error: {error}");
-    tracing::error!(%error, "the node did not start");
+    tracing::error!(%error, "the node failed to start");
     match (error, error.class()) {
         (BootError::Shards { .. } | BootError::Tls(_), _) => ExitCode::from(EX_CONFIG),
         (BootError::Folder(_) | BootError::Listen { .. }, _) | (_, Class::Retry) => ExitCode::from(EX_TEMPFAIL),

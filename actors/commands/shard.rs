@@ -1,4 +1,4 @@
-//! `millpond shard`: where the replicas of each shard are and who leads it, and moving either.
+//! `millpond shard`: lists shards, moves replicas and transfers leadership.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -18,12 +18,12 @@ use super::screen::Screen;
 use super::split_brain;
 use super::{NodesArgs, ask};
 
-/// How long a leader may take to hand over.
+/// Timeout for a leadership transfer.
 const LEADS_WITHIN: Duration = Duration::from_secs(10);
-/// How long the node that is asked may take to hear of what was agreed on.
+/// How long the queried node may take to apply a committed move.
 const HEARD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Show where shards live and who leads them, and move replicas and leaders
+/// List shards, move replicas and transfer leadership
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond shard list
@@ -31,7 +31,9 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
   millpond shard transfer-leader 3 --to 2
   millpond shard split-brain-check
 
-A shard is named by its number; `metadata` is the group that knows the nodes. Exit codes: 0 done, 1 not done."#)]
+Refer to a shard by its number. `metadata` is the Raft group that stores the cluster membership.
+
+Exit codes: 0 success, 1 failure."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -39,7 +41,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Show the nodes of every shard, its leader and its move
+    /// List each shard's leader, replicas and moves in progress
     #[command(
         visible_alias = "ls",
         after_help = "Example:\n  millpond shard list --json | jq '.[] | select(.leader == null)'"
@@ -47,9 +49,13 @@ enum Command {
     List(List),
     Move(Move),
     TransferLeader(TransferLeader),
-    /// Ask every node who leads each shard, and compare
+    /// Check that all nodes agree on the leader of each shard
     #[command(
-        after_help = "Example:\n  millpond shard split-brain-check --node http://10.0.0.1:3100\n\nIt fails where two nodes lead a shard in one term, where nodes do not agree for longer than an election takes, and\nwhere a node does not answer."
+        after_help = r#"Example:
+  millpond shard split-brain-check --node http://10.0.0.1:3100
+
+Fails if two nodes lead a shard in the same term, if nodes disagree for longer than an election takes, or if a node does not
+respond."#
     )]
     SplitBrainCheck(List),
 }
@@ -58,7 +64,7 @@ enum Command {
 struct List {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -68,57 +74,57 @@ struct List {
 #[command(after_help = r#"Example:
   millpond shard move 3 --from 1 --to 4
 
-It waits until the replica on the new node votes and the old one is gone. Interrupted, the move goes on."#)]
+Waits until the new replica is a voter and the old one is removed. The move continues if you interrupt the command."#)]
 struct Move {
-    /// The shard's number, or `metadata`
+    /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
-    /// The node whose replica goes
+    /// Node to remove the replica from
     #[arg(long, value_name = "ID")]
     from: u64,
-    /// The node where one comes
+    /// Node to add the replica to
     #[arg(long, value_name = "ID")]
     to: u64,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Do not wait until it is over
+    /// Do not wait for the move to finish
     #[arg(long)]
     no_wait: bool,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Let another replica of a shard lead it
+/// Transfer the leadership of a shard to another replica
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Example:
   millpond shard transfer-leader 3 --to 2
 
-Leaders are evened out again later: to keep a node from leading, drain it."#)]
+The cluster rebalances leadership later. To keep a node from leading any shard, drain it."#)]
 struct TransferLeader {
-    /// The shard's number, or `metadata`
+    /// Shard number, or `metadata`
     #[arg(value_name = "SHARD", value_parser = shard_argument)]
     shard: ShardId,
-    /// The node that is to lead
+    /// Node that becomes the leader
     #[arg(long, value_name = "ID")]
     to: u64,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// `3`, `shard-3` or `metadata`.
+/// Parses `3`, `shard-3` or `metadata`.
 fn shard_argument(text: &str) -> Result<ShardId, String> {
     if text == ShardId::METADATA.to_string() {
         return Ok(ShardId::METADATA);
     }
     let number = text.strip_prefix("shard-").unwrap_or(text).parse().ok().filter(|number| *number < u32::MAX);
-    number.map(ShardId).ok_or_else(|| format!("`{text}` is no shard; write its number, or `metadata`"))
+    number.map(ShardId).ok_or_else(|| format!("`{text}` is not a shard; use a shard number or `metadata`"))
 }
 
-/// A shard as a part of a path.
+/// Formats a shard as a URL path segment.
 fn path(shard: ShardId) -> String {
     if shard == ShardId::METADATA { shard.to_string() } else { shard.0.to_string() }
 }
@@ -151,7 +157,7 @@ async fn list(args: &List) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The lines, each with the level whose colour it has.
+/// Returns the output lines, each with the log level that selects its colour.
 fn lines(shards: &[ShardView], cluster: &ClusterReport) -> Vec<(String, Option<&'static str>)> {
     let mut rows = vec![["SHARD", "LEADER", "NODES", "MOVE"].map(str::to_owned).to_vec()];
     let mut levels = vec![Some("debug")];
@@ -183,7 +189,7 @@ async fn begin_move(args: &Move) -> Result<ExitCode> {
     post(&args.nodes, &format!("/api/v1/shards/{}/move", path(shard)), &json!({ "from": from, "to": to })).await?;
     let value = json!({ "shard": shard.to_string(), "from": from, "to": to, "over": !args.no_wait });
     if args.no_wait {
-        told(args.json, &value, &format!("the move of {shard} from node {from} to node {to} is under way"))?;
+        told(args.json, &value, &format!("started moving {shard} from node {from} to node {to}"))?;
         return Ok(ExitCode::SUCCESS);
     }
     let (mut seen, began) = (false, Instant::now());
@@ -195,8 +201,8 @@ async fn begin_move(args: &Move) -> Result<ExitCode> {
         Ok(match under_way {
             Some(under_way) => Look::Wait(format!("move {}: {}", under_way.id, under_way.stage)),
             None if holds => Look::Done(format!("{shard} has moved from node {from} to node {to}")),
-            None if seen || began.elapsed() > HEARD_WITHIN => Look::Failed(format!("the move of {shard} was given up")),
-            None => Look::Wait(format!("node {} has not heard of the move yet", cluster.seen_from)),
+            None if seen || began.elapsed() > HEARD_WITHIN => Look::Failed(format!("the move of {shard} was aborted")),
+            None => Look::Wait(format!("node {} does not know about the move yet", cluster.seen_from)),
         })
     };
     let said = wait(None, look).await?;
@@ -204,7 +210,7 @@ async fn begin_move(args: &Move) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Whether a node has a replica of a group that votes, or is about to.
+/// Returns true if the node has a replica of the group that is a voter or about to become one.
 async fn holds(nodes: &NodesArgs, cluster: &ClusterReport, shard: ShardId, node: NodeId) -> Result<bool> {
     if shard == ShardId::METADATA {
         return Ok(cluster.nodes.iter().any(|member| member.node == node && member.votes));
@@ -223,7 +229,7 @@ async fn transfer_leader(args: &TransferLeader) -> Result<ExitCode> {
         Ok(match leader {
             Some(leader) if leader.0 == to => Look::Done(format!("node {to} leads {shard}")),
             Some(leader) => Look::Wait(format!("node {leader} leads {shard}")),
-            None => Look::Wait(format!("nobody leads {shard}")),
+            None => Look::Wait(format!("{shard} has no leader")),
         })
     };
     let said = wait(Some(LEADS_WITHIN), look).await?;
@@ -240,7 +246,7 @@ mod tests {
     use crate::commands::admin::tests::{a_cluster, a_member};
 
     #[test]
-    fn a_shard_is_read_by_number_or_by_name() {
+    fn a_shard_is_parsed_by_number_or_name() {
         assert_eq!(shard_argument("3"), Ok(ShardId(3)));
         assert_eq!(shard_argument("shard-3"), Ok(ShardId(3)));
         assert_eq!(shard_argument("metadata").map(path), Ok("metadata".to_owned()));
@@ -249,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_without_a_leader_or_with_too_few_copies_stands_out() {
+    fn leaderless_and_under_replicated_shards_are_highlighted() {
         let view = |shard, leader, nodes: &[u64]| ShardView {
             shard,
             replicas: nodes.iter().map(|node| ReplicaView { node: *node, role: String::new() }).collect(),

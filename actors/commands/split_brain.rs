@@ -1,7 +1,7 @@
-//! `millpond shard split-brain-check`: asks every node who leads each group, and compares.
+//! `millpond shard split-brain-check`: compares the leader and term that each node reports for each Raft group.
 //!
-//! A term has one leader, ever: two in one term are a violation whenever each was asked. Different terms or leaders are
-//! ordinary while an election is under way, so these are looked at again before they are told.
+//! Two leaders in one term violate Raft's election safety, regardless of when each node was queried. Other disagreements are normal during
+//! an election, so they are reported only if they persist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -17,17 +17,17 @@ use serde_json::json;
 use super::admin::cluster;
 use super::{NodesArgs, Paint, ask};
 
-/// Looks before a difference is told, and the time between two of them.
+/// Number of polls before a disagreement is reported, and the interval between them.
 const LOOKS: (usize, Duration) = (3, Duration::from_secs(2));
 
-/// Something that is not as it should be.
+/// A problem found by the check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
-    /// The group, or none where it is about a node.
+    /// The Raft group, or `None` if the problem concerns a node.
     shard: Option<String>,
-    /// Whether the promise of one leader in a term is broken.
+    /// Whether there are two leaders in one term.
     split: bool,
-    /// What was found, in words.
+    /// A description for the user.
     what: String,
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn run(nodes: &NodesArgs, as_json: bool) -> Result<ExitCode> {
     Ok(if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Asks every member once. The findings, and how many nodes answered.
+/// Queries every member once. Returns the findings and the number of nodes that responded.
 async fn look(nodes: &NodesArgs) -> Result<(Vec<Finding>, usize)> {
     let cluster = cluster(nodes).await?;
     let (mut views, mut findings) = (BTreeMap::new(), Vec::new());
@@ -75,7 +75,7 @@ async fn look(nodes: &NodesArgs) -> Result<(Vec<Finding>, usize)> {
     Ok((findings, views.len()))
 }
 
-/// What does not fit in the replicas that nodes show.
+/// Returns the inconsistencies between the nodes' replica reports.
 fn compare(views: &BTreeMap<NodeId, Vec<Standing>>) -> Vec<Finding> {
     let mut groups: BTreeMap<ShardId, Vec<(NodeId, &Standing)>> = BTreeMap::new();
     for (node, standings) in views {
@@ -125,20 +125,20 @@ mod tests {
     }
 
     #[test]
-    fn one_leader_that_all_follow_is_nothing_to_tell() {
+    fn agreement_on_one_leader_has_no_findings() {
         let follower = standing(Role::Follower, 4, Some(1));
         assert_eq!(findings([standing(Role::Leader, 4, Some(1)), follower.clone(), follower]), []);
     }
 
     #[test]
-    fn two_leaders_in_one_term_are_a_split() {
+    fn two_leaders_in_one_term_are_a_split_brain() {
         let found = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Leader, 4, Some(2))]);
         assert!(found.len() == 1 && found[0].split, "{found:?}");
         assert!(found[0].what.contains("2 leaders in term 4: node 1 (committed 0, last 0), node 2"), "{found:?}");
     }
 
     #[test]
-    fn a_leader_that_was_deposed_and_one_that_nobody_follows_are_told_and_are_no_split() {
+    fn a_deposed_leader_or_a_candidate_is_reported_but_is_not_a_split_brain() {
         let deposed = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Leader, 5, Some(2))]);
         assert!(deposed.len() == 1 && !deposed[0].split);
         let alone = findings([standing(Role::Leader, 4, Some(1)), standing(Role::Candidate, 4, None)]);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_without_a_replica_was_told_does_not_count() {
+    fn a_node_without_a_replica_is_ignored() {
         let absent = Standing { phase: Phase::Absent, ..standing(Role::Follower, 0, Some(7)) };
         assert_eq!(findings([standing(Role::Leader, 4, Some(1)), absent]), []);
     }

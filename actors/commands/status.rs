@@ -1,4 +1,4 @@
-//! `millpond status`: a node in a few lines.
+//! `millpond status`: prints a short summary of a node.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,18 +15,18 @@ use millpond_actors::moment;
 use super::admin::{cluster, move_words};
 use super::{NodesArgs, Paint, ask};
 
-/// Show whether a node is ready, which shards it leads, what moves, and what is wrong
+/// Show a node's readiness, replicas, moves in progress and problems
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond status
   millpond status --node http://127.0.0.1:3102
   millpond status --json | jq .ready
 
-Exit codes: 0 ready, 1 not ready or no answer."#)]
+Exit codes: 0 the node is ready, 1 it is not ready or did not respond."#)]
 pub(crate) struct Args {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print what the node answers
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
 }
@@ -73,7 +73,7 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
     }
     for refused in &status.refused {
         let (records, ago) = (super::counted(refused.records, "records"), refused.seconds_ago);
-        let said = format!("{records} of {} not stored, the last {ago} s ago: {}", refused.protocol, refused.reason);
+        let said = format!("{records} sent via {} not stored, most recently {ago} s ago: {}", refused.protocol, refused.reason);
         line("refused", &paint.level("warn", &said));
     }
     let mut roles: BTreeMap<String, usize> = BTreeMap::new();
@@ -98,25 +98,25 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
     text
 }
 
-/// How full a disk is, in words; nothing where nobody has looked yet.
+/// Describes the disk usage. Returns `None` if it has not been measured yet.
 fn disk(fill: &Fill) -> Option<String> {
     let Fill { free_bytes, total_bytes, mark } = fill;
     let used = fill.used_percent();
     let mark = match mark {
         Mark::None => "",
-        Mark::Warning => ": beyond its warning mark, free space or add a node",
-        Mark::Refusing => ": ingest is refused, free space or add a node",
+        Mark::Warning => ": above the warning watermark; free up space or add a node",
+        Mark::Refusing => ": writes are rejected; free up space or add a node",
     };
     (*total_bytes > 0).then(|| format!("{used} % used, {} MiB free{mark}", free_bytes >> 20))
 }
 
-/// What there is to say of backups; nothing where there is no schedule and nobody asked for one.
+/// Describes the backup status. Returns `None` if no backup was scheduled or run.
 fn backup(report: &BackupReport) -> Option<String> {
-    let newest = report.last_success.map(|seconds| format!("newest of {}", moment::format(seconds * 1_000_000_000)));
+    let newest = report.last_success.map(|seconds| format!("last succeeded at {}", moment::format(seconds * 1_000_000_000)));
     let running = report
         .running
         .as_ref()
-        .map(|run| format!("{} runs, {} of {} shards done", run.id, run.counts.shards_done, run.counts.shards));
+        .map(|run| format!("{} in progress, {} of {} shards done", run.id, run.counts.shards_done, run.counts.shards));
     let failed = report.last.as_ref().and_then(|last| Some(format!("{} failed: {}", last.id, last.error.as_ref()?)));
     let schedule = report.schedule.as_ref().map(|url| format!("scheduled to {url}"));
     let said: Vec<String> = [newest, running, failed, schedule].into_iter().flatten().collect();

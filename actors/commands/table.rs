@@ -1,21 +1,20 @@
-//! A table of text: a head, aligned columns, one row a line.
+//! Text tables with a header and aligned columns.
 
 use std::io::{self, Write};
 
 use super::width::{columns, filled, filled_before};
 use super::{Paint, is_obeyed, shown};
 
-/// What stands between two columns.
+/// The column separator.
 const GAP: &str = "  ";
 
-/// On which side of its column a cell stands.
+/// Horizontal alignment of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Left,
     Right,
 }
 
-/// A table.
 #[derive(Debug)]
 pub(crate) struct Table {
     head: Vec<(String, Side)>,
@@ -24,42 +23,40 @@ pub(crate) struct Table {
 
 #[derive(Debug)]
 struct Row {
-    /// What stands on a line of its own before the row.
+    /// An optional line printed above the row.
     above: Option<String>,
     cells: Vec<String>,
-    /// How bad what its last cell says is.
+    /// The log level that selects the colour of the last cell.
     level: String,
 }
 
-/// Text that takes one line and moves no cursor.
+/// Escapes control characters, so that the text stays on one line and cannot move the cursor.
 fn flat(text: &str) -> String {
     shown(text, is_obeyed)
 }
 
 impl Table {
-    /// A table without rows.
     pub(crate) fn new(head: impl IntoIterator<Item = (String, Side)>) -> Self {
         Self { head: head.into_iter().map(|(title, side)| (flat(&title), side)).collect(), rows: Vec::new() }
     }
 
-    /// Adds a row.
     pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
         self.push_level(cells, "");
     }
 
-    /// Adds a row whose last cell is shown in the colour of a level.
+    /// Adds a row whose last cell is coloured by log level.
     pub(crate) fn push_level(&mut self, cells: impl IntoIterator<Item = String>, level: &str) {
         self.add(None, cells, level);
     }
 
-    /// Adds a row below a line of its own.
+    /// Adds a row with a separate line above it.
     pub(crate) fn push_below(&mut self, above: &str, cells: impl IntoIterator<Item = String>) {
         self.add(Some(flat(above)), cells, "");
     }
 
     fn add(&mut self, above: Option<String>, cells: impl IntoIterator<Item = String>, level: &str) {
         let cells: Vec<String> = cells.into_iter().map(|cell| flat(&cell)).collect();
-        debug_assert_eq!(cells.len(), self.head.len(), "a cell for each column");
+        debug_assert_eq!(cells.len(), self.head.len(), "a row must have one cell per column");
         self.rows.push(Row { above, cells, level: level.to_owned() });
     }
 
@@ -71,15 +68,12 @@ impl Table {
         self.head.iter().enumerate().map(width).collect()
     }
 
-    /// The columns of a screen that its longest row takes.
+    /// Returns the display width of the table.
     pub(crate) fn width(&self) -> usize {
         self.widths().iter().sum::<usize>() + GAP.len() * self.head.len().saturating_sub(1)
     }
 
-    /// Writes it whole, and nothing where it has no rows. A last column on the left is not filled up.
-    ///
-    /// # Errors
-    /// Where writing fails.
+    /// Writes the table, or nothing if it has no rows. A left-aligned last column is not padded.
     pub(crate) fn write(&self, out: &mut impl Write, paint: Paint) -> io::Result<()> {
         if self.rows.is_empty() {
             return Ok(());
@@ -115,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_a_cell_takes_one_line() {
+    fn columns_are_aligned_and_control_characters_are_escaped() {
         let mut table =
             Table::new([("time".into(), Side::Left), ("n".into(), Side::Right), ("line".into(), Side::Left)]);
         table.push(["1".into(), "20".into(), "a\nb\x1b[2J".into()]);
@@ -127,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_letters_do_not_move_the_columns_behind_them() {
+    fn wide_characters_do_not_break_the_alignment() {
         let mut table = Table::new([("name".into(), Side::Left), ("n".into(), Side::Right)]);
         table.push(["日本語".into(), "1".into()]);
         table.push_below("above", ["e\u{301}".into(), "22".into()]);
@@ -137,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_rows_is_nothing() {
+    fn an_empty_table_prints_nothing() {
         let mut out = Vec::new();
         Table::new([("name".into(), Side::Left)]).write(&mut out, Paint::plain()).unwrap();
         assert!(out.is_empty());

@@ -1,4 +1,4 @@
-//! `millpond tail`: records as they are acknowledged, over the node's WebSocket.
+//! `millpond tail`: prints records as they are acknowledged, using the node's WebSocket API.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -16,24 +16,24 @@ use super::query::Stream;
 use super::search::refused;
 use super::{Paint, RecordsArgs, now, unanswered, url_query};
 
-/// Follow records that match a LogQL selector
+/// Print new records that match a LogQL selector as they arrive
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond tail '{service_name="checkout"}'
-  millpond tail '{level="error"} |= "timeout"' --since 10m      begin ten minutes ago
-  millpond tail '{host="web-1"}' --json | jq .                   one JSON frame a line
+  millpond tail '{level="error"} |= "timeout"' --since 10m    start ten minutes ago
+  millpond tail '{host="web-1"}' --json | jq .                print one JSON frame per line
 
-Exit codes: 0 ended with Ctrl-C; 1 the node ended it, or could not be reached; 2 wrong usage."#)]
+Exit codes: 0 stopped with Ctrl-C, 1 the node closed the connection or was unreachable, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The LogQL selector, with line filters
+    /// LogQL selector, optionally with line filters
     query: String,
-    /// Begin this long ago
+    /// Also print the records from this long before now
     #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
     since: Option<Duration>,
-    /// Frames as the node sends them
+    /// Print each WebSocket frame as a line of JSON
     #[arg(long, conflicts_with = "raw")]
     json: bool,
-    /// The text of the lines alone
+    /// Print only the text of each line
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
                 silent.push(said);
             }
             Err(SocketError::Io(error)) => silent.push(format!("{node}: {error}")),
-            Err(error) => silent.push(format!("{node}: no answer in HTTP: {error}")),
+            Err(error) => silent.push(format!("{node}: no HTTP response: {error}")),
         }
     }
     let Some(mut socket) = socket else { return Err(unanswered(&silent)) };
@@ -82,10 +82,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         match message {
             Some(Ok(Message::Text(text))) => show(&text, &args, paint)?,
-            Some(Ok(Message::Close(Some(close)))) => bail!("the node ended the tail: {} {}", close.code, close.reason),
-            Some(Ok(Message::Close(None))) | None => bail!("the node ended the tail"),
+            Some(Ok(Message::Close(Some(close)))) => bail!("the node closed the connection: {} {}", close.code, close.reason),
+            Some(Ok(Message::Close(None))) | None => bail!("the node closed the connection"),
             Some(Ok(Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
-            Some(Err(error)) => return Err(error).context("the tail broke off"),
+            Some(Err(error)) => return Err(error).context("the connection to the node was lost"),
         }
     }
 }
@@ -95,7 +95,7 @@ fn show(text: &str, args: &Args, paint: Paint) -> Result<()> {
     if args.json {
         writeln!(out, "{}", text.trim())?;
     } else {
-        let frame: Frame = serde_json::from_str(text).context("a frame is not what the API promises")?;
+        let frame: Frame = serde_json::from_str(text).context("unexpected frame from the node")?;
         frame.streams.iter().try_for_each(|stream| stream.write(&mut out, paint, args.raw))?;
     }
     out.flush()?;

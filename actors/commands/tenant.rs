@@ -1,4 +1,4 @@
-//! `millpond tenant`: how much each tenant may use.
+//! `millpond tenant`: manages per-tenant limits.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -16,13 +16,15 @@ use super::{NodesArgs, ask, bytes_argument, human_bytes};
 
 const PATH: &str = "/api/v1/tenants";
 
-/// Limit what tenants may send, keep and ask
+/// Manage per-tenant limits on ingest, queries and retention
 #[derive(ClapArgs, Debug)]
 #[command(
-    after_help = r#"A tenant is whoever X-Scope-OrgID names, or whose token says so. What is not limited is bounded by the nodes alone.
-Past a limit a tenant is answered 429, with the time to wait. Limits count at once, on every node.
-An admin that is bound to tenants sees only their limits, and can only lower them.
-Exit codes: 0 done, 1 not done."#
+    after_help = r#"A request's tenant comes from its X-Scope-OrgID header or its token. Without a limit, a tenant is bounded only by the capacity
+of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes apply immediately on every node.
+
+An admin that is restricted to certain tenants can see only their limits, and can only lower them.
+
+Exit codes: 0 success, 1 failure."#
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -36,59 +38,59 @@ enum Command {
     List(List),
 }
 
-/// Set the limits of a tenant, in the place of all that it had
+/// Set a tenant's limits, replacing all of its current limits
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond tenant set acme --rate 2MB --retention 30d
   millpond tenant set ci --rate 500kB --burst 50MB --queries 2 --tails 1"#)]
 struct Set {
-    /// The tenant
+    /// Tenant name
     tenant: String,
-    /// Lines and metadata that it may send in a second, in the whole cluster
+    /// Ingest limit in bytes of lines and metadata per second, across the cluster
     #[arg(long, value_name = "BYTES", value_parser = bytes_argument)]
     rate: Option<u64>,
-    /// What may come at once; by default, and at least, ten seconds of the rate
+    /// Burst size; the default and minimum is ten seconds' worth of --rate
     #[arg(long, value_name = "BYTES", value_parser = bytes_argument, requires = "rate")]
     burst: Option<u64>,
-    /// Streams that it may have in a shard
+    /// Maximum number of streams per shard
     #[arg(long, value_name = "N")]
     streams: Option<u64>,
-    /// Queries that it may run at once on a node
+    /// Maximum number of concurrent queries per node
     #[arg(long, value_name = "N")]
     queries: Option<u64>,
-    /// Tails that it may have open at once on a node
+    /// Maximum number of concurrent tails per node
     #[arg(long, value_name = "N")]
     tails: Option<u64>,
-    /// How old its records may be to be shown; older ones are refused
+    /// Retention period; older records are hidden from queries and rejected on ingest
     #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
     retention: Option<Duration>,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Take the limits of a tenant back
+/// Remove all of a tenant's limits
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond tenant clear acme")]
 struct Clear {
-    /// The tenant
+    /// Tenant name
     tenant: String,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Show which tenants have limits
+/// List the tenants that have limits
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
 struct List {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print what the node answers
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
 }
@@ -106,7 +108,7 @@ async fn set(args: Set) -> Result<()> {
     let Set { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
     let retention_seconds = retention.map(|kept| kept.as_secs());
     let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
-    ensure!(limits != TenantLimits::default(), "say which limit; `millpond tenant clear {tenant}` takes them back");
+    ensure!(limits != TenantLimits::default(), "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`");
     change(&nodes, tenant, Some(limits), json).await
 }
 
@@ -114,8 +116,8 @@ async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>,
     let request = TenantRequest { tenant, limits };
     post(nodes, PATH, &serde_json::to_value(&request)?).await?;
     let words = match limits {
-        Some(_) => format!("the limits of {} are set", request.tenant),
-        None => format!("{} has no limits of its own any more", request.tenant),
+        Some(_) => format!("set the limits of tenant {}", request.tenant),
+        None => format!("removed the limits of tenant {}", request.tenant),
     };
     told(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &words)
 }

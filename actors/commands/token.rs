@@ -1,4 +1,4 @@
-//! `millpond token`: who may do what.
+//! `millpond token`: manages access tokens.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -17,20 +17,24 @@ use super::admin::{post, table, told};
 use super::search::path_part;
 use super::{NodesArgs, ask};
 
-/// Give out tokens, list them, revoke them
+/// Create, list and revoke access tokens
 #[derive(ClapArgs, Debug)]
 #[command(
-    after_help = r#"Roles: `write` sends records, `read` searches them, `operate` sees and changes nodes and cluster, `admin` does all of this and gives
-out tokens.
+    after_help = r#"Roles:
+  write     send records
+  read      query records
+  operate   inspect and change nodes and the cluster
+  admin     all of the above, and manage tokens
 
-An admin cannot grant more than it holds. One that is bound to tenants creates, lists and revokes only tokens of those tenants, and a
-token that expires creates only tokens that expire no later.
+An admin cannot grant more access than it has. An admin that is restricted to certain tenants can create, list and revoke only
+tokens for those tenants. A token with an expiry can only create tokens that expire no later than it does.
 
-The first token is made with the admin key of a node, on the machine that it runs on:
+Create the first token on a node's host, using that node's admin key:
   millpond token create me --role admin --token-file /var/lib/millpond/admin.key
 
-Clients send a token as `Authorization: Bearer TOKEN`, or as the password of Basic authentication with any user.
-Exit codes: 0 done, 1 not done."#
+Clients send a token as `Authorization: Bearer TOKEN`, or as the Basic authentication password with any user name.
+
+Exit codes: 0 success, 1 failure."#
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
@@ -44,54 +48,54 @@ enum Command {
     Revoke(Revoke),
 }
 
-/// Make a token, and print it. It is shown this once
+/// Create a token and print it. It cannot be shown again
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond token create shipper --role write --tenant acme
   millpond token create grafana --role read --select '{team="a"}' --expires 90d
   millpond token create ci --role write,read > ci.token"#)]
 struct Create {
-    /// Its name, by which it is revoked and known in the audit
+    /// Token name, used to revoke the token and in the audit log
     name: String,
-    /// What its holder may do: write, read, operate, admin
+    /// Roles to grant: write, read, operate, admin
     #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
     roles: Vec<Role>,
-    /// Whose records it may touch; by default everybody's
+    /// Restrict the token to these tenants; defaults to all tenants
     #[arg(long = "tenant", value_name = "NAME", value_delimiter = ',')]
     tenants: Vec<String>,
-    /// Which streams it sees; by default all
+    /// Restrict the token to reading streams that match this selector; defaults to all streams
     #[arg(long, value_name = "SELECTOR")]
     select: Option<String>,
-    /// For how long it is good; by default until it is revoked
+    /// Expire the token after this long; by default it is valid until revoked
     #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
     expires: Option<Duration>,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
-/// Show which tokens there are, not the tokens themselves
+/// List the tokens, without their secrets
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
 struct List {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print what the node answers
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
 }
 
-/// End a token and its open requests, within a second. A node that is cut off stops accepting it within ten seconds
+/// Revoke a token and close its open requests within a second. A partitioned node stops accepting it within ten seconds
 #[derive(ClapArgs, Debug)]
 #[command(after_help = "Example:\n  millpond token revoke shipper")]
 struct Revoke {
-    /// Its name
+    /// Token name
     name: String,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -110,8 +114,8 @@ async fn create(args: Create) -> Result<()> {
     let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
     let request = TokenRequest { name, roles, tenants, select, expires_in: expires.map(|life| life.as_secs()) };
     let answer = post(&nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
-    let report: TokenReport = serde_json::from_slice(&answer).context("not the answer expected")?;
-    let token = report.token.clone().context("the node did not show the token")?;
+    let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
+    let token = report.token.clone().context("the response contains no token")?;
     told(json, &serde_json::to_value(report)?, &token)
 }
 
@@ -135,19 +139,19 @@ async fn list(args: &List) -> Result<()> {
 
 async fn revoke(args: &Revoke) -> Result<()> {
     post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", path_part(&args.name)), &json!({})).await?;
-    told(args.json, &json!({ "name": args.name, "revoked": true }), &format!("the token {} is revoked", args.name))
+    told(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
 }
 
-/// A client of a cluster on this machine that shows a token, which an admin has made for it.
+/// Creates a token through `admin` and returns a client of the local cluster that uses it.
 pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Duration) -> Result<Client> {
     let roles = [Role::Write, Role::Read, Role::Operate].into();
-    // Others send as well: the audit, for one.
+    // Restrict the token to its own tenant, because there are other writers, such as the audit log.
     let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
     let request = TokenRequest { name, roles, tenants, select: None, expires_in: None };
-    let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("a cluster has a node")?.url);
+    let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);
     let answer = admin.post_json(&url, &serde_json::to_value(request)?).await?;
     ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());
-    let report: TokenReport = serde_json::from_slice(&answer.body).context("not the answer expected")?;
-    let token = report.token.context("the node did not show the token")?;
+    let report: TokenReport = serde_json::from_slice(&answer.body).context("unexpected response")?;
+    let token = report.token.context("the response contains no token")?;
     Ok(Client::with(deadline, cluster.credentials_of(&token)?))
 }

@@ -1,9 +1,8 @@
-//! Load of which every record is known: streams that each live in one shard, writers that keep every shard busy, and a
-//! ledger of what was sent, acknowledged and read back.
+//! A verifiable write load. Writers keep every shard busy, and a ledger tracks what was sent and acknowledged.
 //!
-//! A request holds records of one stream, so it belongs to one shard, which the node names when it answers. Every record
-//! ends in ` demo_seq=N`; N leads through the ledger to the line, labels and time it was sent with, so the ledger needs a
-//! few bytes per request and one byte per record.
+//! Each request contains one stream, so it belongs to one shard, which the node names in its response. Every record ends with `
+//! demo_seq=N`. The ledger maps N to the line, labels and timestamp that were sent, so it needs only a few bytes per request and one byte
+//! per record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,16 +20,16 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{now, selector};
 
-/// What stands before a record's number at the end of its line.
+/// Prefix of the sequence number at the end of each line.
 const TAG: &str = " demo_seq=";
-/// Streams that the input's own streams are split into, so that they meet most shards.
+/// Number of streams to split the input into, so that most shards receive some.
 const STREAMS: usize = 64;
-/// Records that were altered and are shown.
+/// Maximum number of altered records to describe.
 const ALTERED_SHOWN_MAX: usize = 5;
-/// Longest line that is sent; its tag must fit below the bound of a line.
+/// Longest line to send, leaving space for the tag within the line size limit.
 const LINE_BYTES_MAX: usize = millpond::limits::LINE_BYTES_MAX - 64;
 
-/// One stream: its labels, the lines it repeats, and the shard it was seen to live in.
+/// A stream with its labels, the lines that it repeats, and its shard.
 #[derive(Debug)]
 struct Stream {
     labels: Vec<(String, String)>,
@@ -40,7 +39,7 @@ struct Stream {
     shard: u32,
 }
 
-/// One request of the ledger: records `base..base + count` of a stream, from its line `cursor` on.
+/// A ledger entry: records `base..base + count`, taken from a stream starting at its line `cursor`.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     base: u64,
@@ -51,32 +50,32 @@ struct Request {
     acknowledged: bool,
 }
 
-/// What is known of the requests at one moment.
+/// The state of all requests so far.
 #[derive(Debug, Default)]
 struct Ledger {
-    /// By `base`, ascending.
+    /// Sorted by `base`.
     requests: Vec<Request>,
     next: u64,
-    /// Requests without an answer: `base` to shard.
+    /// Requests in flight, as a map from `base` to shard.
     unanswered: BTreeMap<u64, u32>,
-    /// By shard, in order of time.
+    /// Acknowledgements per shard, in time order.
     acknowledged: BTreeMap<u32, Vec<Acknowledgement>>,
     line_bytes: u64,
     attempts_again: u64,
 }
 
-/// One request that was acknowledged.
+/// The timing of an acknowledged request.
 #[derive(Clone, Copy, Debug)]
 struct Acknowledgement {
     at: Instant,
-    /// When the request was to be sent.
+    /// When the request was scheduled to be sent.
     due: Instant,
-    /// When the attempt began that was answered.
+    /// When the successful attempt began.
     attempt_began: Instant,
     attempts: u32,
 }
 
-/// Load on a cluster. Cheap to clone.
+/// A write load generator. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Traffic {
     shared: Arc<Shared>,
@@ -93,74 +92,72 @@ struct Shared {
     acknowledged_bytes: AtomicU64,
 }
 
-/// How the writers press.
+/// The intensity of the write load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pressure {
-    /// Requests at once to every shard.
+    /// Concurrent requests per shard.
     pub(crate) writers_per_shard: usize,
-    /// Raw bytes of one request.
+    /// Uncompressed bytes per request.
     pub(crate) request_bytes: usize,
-    /// How long a request is tried before the run fails.
+    /// How long a request is retried before the run fails.
     pub(crate) patience: Duration,
-    /// Raw bytes of all writers in a second; as many as they can where it is none.
+    /// Total rate in uncompressed bytes per second, or `None` for unlimited.
     pub(crate) bytes_per_second: Option<u64>,
 }
 
 impl Pressure {
-    /// The time between two requests of one of so many writers.
+    /// Returns the interval between one writer's requests, given the number of writers.
     fn pause(&self, writers: usize) -> Option<Duration> {
         let rate = self.bytes_per_second? as f64 / writers as f64;
         Some(Duration::from_secs_f64(self.request_bytes as f64 / rate))
     }
 }
 
-/// Sums of a run.
+/// Totals of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     /// Records sent at least once.
     pub(crate) sent: u64,
-    /// Records of acknowledged requests.
+    /// Records in acknowledged requests.
     pub(crate) acknowledged: u64,
-    /// Requests.
     pub(crate) requests: u64,
-    /// Attempts beyond the first of each request.
+    /// Number of retries.
     pub(crate) again: u64,
     /// Bytes of lines sent.
     pub(crate) line_bytes: u64,
 }
 
-/// What reading back found.
+/// The result of reading the records back.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// Acknowledged records that were found.
     pub(crate) found: u64,
-    /// Acknowledged records that were not.
+    /// Acknowledged records that were not found.
     pub(crate) missing: u64,
     /// Records found more than once, acknowledged or not.
     pub(crate) doubled: u64,
-    /// Records that are not what was sent.
+    /// Records that differ from what was sent.
     pub(crate) altered: u64,
-    /// The first of those, described.
+    /// Descriptions of the first altered records.
     pub(crate) shown: Vec<String>,
 }
 
 impl Traffic {
-    /// Splits the lines into streams and learns where each lives by sending one record of it.
+    /// Splits the lines into streams and discovers each stream's shard by sending one record.
     ///
-    /// # Errors
-    /// Where there is no usable line, or a node does not name the shard of a push.
+    /// Fails if there is no usable line or a response does not name exactly one shard.
     pub(crate) async fn learn(lines: Vec<Line>, client: Client, nodes: Vec<String>) -> Result<Self> {
         let lines: Vec<Line> = lines.into_iter().filter(|line| line.text.len() <= LINE_BYTES_MAX).collect();
-        ensure!(!lines.is_empty(), "the input has no line that could be sent");
+        ensure!(!lines.is_empty(), "the input has no usable lines");
         let mut streams = split(&lines);
         let mut ledger = Ledger::default();
         let mut pusher = Pusher::new(client.clone(), nodes.clone(), 0, Duration::from_secs(30));
         for (at, stream) in streams.iter_mut().enumerate() {
             let request = ledger.begin(stream, at, 1);
             let body = body(&lines, stream, &request);
-            let acknowledged = pusher.push(&body).await.context("the first record of a stream")?;
+            let acknowledged = pusher.push(&body).await.context("sending the first record of a stream")?;
             let [shard] = acknowledged.shards[..] else {
-                bail!("a push of one stream answered with shards {:?}, not with one", acknowledged.shards);
+                bail!("a push of one stream was acknowledged by shards {:?}; expected exactly one", acknowledged.shards);
             };
             stream.shard = shard;
             ledger.end(request.base, true);
@@ -177,7 +174,7 @@ impl Traffic {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// The shards that have streams.
+    /// Returns the shards that have streams.
     pub(crate) fn shards(&self) -> BTreeSet<u32> {
         self.shared.streams.iter().map(|stream| stream.shard).collect()
     }
@@ -191,26 +188,23 @@ impl Traffic {
         let seats = shards.iter().flat_map(|shard| (0..pressure.writers_per_shard).map(|writer| (*shard, writer)));
         for (at, (shard, writer)) in seats.enumerate() {
             let traffic = self.clone();
-            // Spread over the pause, so that they do not all send at once.
+            // Stagger the writers across the interval, so that they do not all send at once.
             let first = began + pause.unwrap_or_default().mul_f64(at as f64 / count as f64);
             writers.spawn(async move { traffic.write(shard, writer, pressure, first, pause).await });
         }
         writers
     }
 
-    /// Lets every writer end after the request it is at.
+    /// Signals every writer to stop after its current request.
     pub(crate) fn stop(&self) {
         self.shared.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Stops the writers and waits for them.
-    ///
-    /// # Errors
-    /// Where one of them failed.
+    /// Stops the writers and waits for them. Fails if any writer failed.
     pub(crate) async fn finish(&self, mut writers: JoinSet<Result<()>>) -> Result<()> {
         self.stop();
         while let Some(writer) = writers.join_next().await {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
         Ok(())
     }
@@ -246,7 +240,7 @@ impl Traffic {
             let answer = pusher.push(&body).await;
             let mut ledger = self.ledger();
             ledger.end(request.base, answer.is_ok());
-            let acknowledged = answer.with_context(|| format!("a request to shard {shard}"))?;
+            let acknowledged = answer.with_context(|| format!("writing to shard {shard}"))?;
             ledger.attempts_again += u64::from(acknowledged.attempts - 1);
             let Acknowledged { attempts, attempt_began, .. } = acknowledged;
             let of_shard = ledger.acknowledged.entry(shard).or_default();
@@ -271,27 +265,27 @@ impl Traffic {
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.shared.ledger.lock().expect("no holder of the ledger panics")
+        self.shared.ledger.lock().expect("the ledger lock is not poisoned")
     }
 
-    /// Bytes of lines acknowledged so far.
+    /// Returns the bytes of lines acknowledged so far.
     pub(crate) fn acknowledged_bytes(&self) -> u64 {
         self.shared.acknowledged_bytes.load(Ordering::Relaxed)
     }
 
-    /// The requests to a shard that have no answer at this moment.
+    /// Returns the requests in flight to a shard.
     pub(crate) fn unanswered(&self, shard: u32) -> BTreeSet<u64> {
         self.ledger().unanswered.iter().filter(|(_, of)| **of == shard).map(|(base, _)| *base).collect()
     }
 
-    /// The longest time without an acknowledgement on one shard, of the spans that end within `span`.
+    /// Returns the longest gap between two acknowledgements on a shard, among the gaps that end within `span`.
     pub(crate) fn longest_pause(&self, shard: u32, span: &Range<Instant>) -> Option<Duration> {
         let ledger = self.ledger();
         let times = ledger.acknowledged.get(&shard)?;
         times.windows(2).filter(|pair| span.contains(&pair[1].at)).map(|pair| pair[1].at - pair[0].at).max()
     }
 
-    /// How long the requests took that were acknowledged within `span`, from when they were to be sent; ascending.
+    /// Returns the sorted latencies of the requests acknowledged within `span`, measured from their scheduled send time.
     pub(crate) fn latencies(&self, span: &Range<Instant>) -> Vec<Duration> {
         let ledger = self.ledger();
         let within = ledger.acknowledged.values().flatten().filter(|of| span.contains(&of.at));
@@ -300,21 +294,20 @@ impl Traffic {
         latencies
     }
 
-    /// The most attempts that a request took which was acknowledged within `span`.
+    /// Returns the highest attempt count among the requests acknowledged within `span`.
     pub(crate) fn most_attempts(&self, span: &Range<Instant>) -> u32 {
         let ledger = self.ledger();
         let within = ledger.acknowledged.values().flatten().filter(|of| span.contains(&of.at));
         within.map(|of| of.attempts).max().unwrap_or(0)
     }
 
-    /// When the first request of a shard was acknowledged of those whose attempt began after `from`.
+    /// Returns the time of the shard's first acknowledgement for an attempt that began after `from`.
     pub(crate) fn resumed_at(&self, shard: u32, from: Instant) -> Option<Instant> {
         let ledger = self.ledger();
         let times = ledger.acknowledged.get(&shard)?;
         times.iter().filter(|of| of.attempt_began > from).map(|of| of.at).min()
     }
 
-    /// The sums so far.
     pub(crate) fn totals(&self) -> Totals {
         let ledger = self.ledger();
         let acknowledged = ledger.requests.iter().filter(|request| request.acknowledged).map(|request| request.count);
@@ -327,10 +320,10 @@ impl Traffic {
         }
     }
 
-    /// Begins to count what is read back.
+    /// Returns a verifier for the records sent so far.
     pub(crate) fn count(&self) -> Counting {
         let ledger = self.ledger();
-        let seen = vec![0; usize::try_from(ledger.next).expect("records fit in memory one byte each")];
+        let seen = vec![0; usize::try_from(ledger.next).expect("the record count fits in usize")];
         Counting { requests: ledger.requests.clone(), seen, found: Found::default(), shared: Arc::clone(&self.shared) }
     }
 }
@@ -338,14 +331,14 @@ impl Traffic {
 impl Shared {
     fn line(&self, request: &Request, row: u64) -> &Line {
         let stream = &self.streams[request.stream];
-        let row = usize::try_from(row).expect("a row of a request");
+        let row = usize::try_from(row).expect("a row index fits in usize");
         &self.lines[stream.lines[(request.cursor + row) % stream.lines.len()]]
     }
 }
 
 impl Ledger {
     fn begin(&mut self, stream: &Stream, at: usize, count: u64) -> Request {
-        let lines = usize::try_from(count).expect("lines of one request");
+        let lines = usize::try_from(count).expect("a line count fits in usize");
         let cursor = stream.cursor.fetch_add(lines, Ordering::Relaxed);
         let request = Request { base: self.next, count, stream: at, cursor, timestamp: now(), acknowledged: false };
         self.next += count;
@@ -356,12 +349,12 @@ impl Ledger {
 
     fn end(&mut self, base: u64, acknowledged: bool) {
         self.unanswered.remove(&base);
-        let at = self.requests.binary_search_by_key(&base, |request| request.base).expect("it was begun");
+        let at = self.requests.binary_search_by_key(&base, |request| request.base).expect("the request is in the ledger");
         self.requests[at].acknowledged = acknowledged;
     }
 }
 
-/// The streams of the input, each split so that there are about [`STREAMS`].
+/// Groups the lines by stream and splits the groups into about [`STREAMS`] streams.
 fn split(lines: &[Line]) -> Vec<Stream> {
     let mut groups: BTreeMap<Vec<(String, String)>, Vec<usize>> = BTreeMap::new();
     for (at, line) in lines.iter().enumerate() {
@@ -387,7 +380,7 @@ fn split(lines: &[Line]) -> Vec<Stream> {
 fn body(lines: &[Line], stream: &Stream, request: &Request) -> Bytes {
     let mut encoded = StreamBody::new(stream.selector.as_str());
     let mut text = String::new();
-    let count = usize::try_from(request.count).expect("lines of one request");
+    let count = usize::try_from(request.count).expect("a line count fits in usize");
     for (row, timestamp) in (0..count).zip(request.timestamp..) {
         let line = &lines[stream.lines[(request.cursor + row) % stream.lines.len()]];
         tagged(&mut text, line, request.base + row as u64);
@@ -413,11 +406,11 @@ pub(crate) struct Counting {
 }
 
 impl Counting {
-    /// One record from a shard.
+    /// Checks one record read from `shard`.
     pub(crate) fn see(&mut self, shard: u32, record: &RecordView<'_>) {
         let number = record.line.rfind(TAG).and_then(|at| record.line[at + TAG.len()..].parse::<u64>().ok());
         let Some(number) = number.filter(|number| *number < self.seen.len() as u64) else {
-            self.alter(format!("shard {shard} offset {}: no record of this run: {}", record.offset, record.line));
+            self.alter(format!("shard {shard} offset {}: record was not sent by this run: {}", record.offset, record.line));
             return;
         };
         let at = self.requests.partition_point(|request| request.base <= number) - 1;
@@ -431,11 +424,11 @@ impl Counting {
             stream.labels.iter().all(|(name, value)| record.labels.get(name.as_str()).is_some_and(|v| v == value));
         let metadata =
             line.metadata.iter().all(|(name, value)| record.metadata.get(name.as_str()).is_some_and(|v| v == value));
-        let timestamp = request.timestamp + i64::try_from(row).expect("a row of a request");
+        let timestamp = request.timestamp + i64::try_from(row).expect("a row index fits in i64");
         if *expected != *record.line || !labels || !metadata || timestamp != record.timestamp || stream.shard != shard {
             self.alter(format!("shard {shard} offset {}: {record:?}, sent as {expected}", record.offset));
         }
-        let number = usize::try_from(number).expect("below the length of `seen`");
+        let number = usize::try_from(number).expect("the number is an index into `seen`");
         self.seen[number] = self.seen[number].saturating_add(1);
     }
 
@@ -446,11 +439,11 @@ impl Counting {
         }
     }
 
-    /// The judgement.
+    /// Counts the found, missing and duplicated records.
     pub(crate) fn finish(mut self) -> Found {
         for request in &self.requests {
-            let from = usize::try_from(request.base).expect("below the length of `seen`");
-            let count = usize::try_from(request.count).expect("below the length of `seen`");
+            let from = usize::try_from(request.base).expect("the base is an index into `seen`");
+            let count = usize::try_from(request.count).expect("the count is at most the length of `seen`");
             for seen in &self.seen[from..from + count] {
                 self.found.doubled += u64::from(*seen > 1);
                 if request.acknowledged {
@@ -499,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_doubled_or_altered_is_counted() {
+    fn missing_duplicated_and_altered_records_are_counted() {
         let traffic = traffic();
         let (first, second) = {
             let mut ledger = traffic.ledger();
@@ -522,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_requests_are_known_by_their_shard() {
+    fn in_flight_requests_are_tracked_per_shard() {
         let traffic = traffic();
         let request = traffic.ledger().begin(&traffic.shared.streams[0], 0, 3);
         assert_eq!(traffic.unanswered(0), BTreeSet::from([request.base]));
@@ -532,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_latencies_and_attempts_are_those_of_the_span() {
+    fn pauses_latencies_and_attempts_are_limited_to_the_span() {
         let (traffic, began) = (traffic(), Instant::now());
         let at = |millis| began + Duration::from_millis(millis);
         let acknowledged = [(10, 5, 1), (40, 20, 3), (50, 45, 1), (90, 70, 2)];
@@ -552,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pace_is_shared_by_all_writers() {
+    fn the_rate_is_divided_among_the_writers() {
         let patience = Duration::from_secs(1);
         let paced = Pressure { writers_per_shard: 1, request_bytes: 1_000, patience, bytes_per_second: Some(4_000) };
         assert_eq!(paced.pause(16), Some(Duration::from_secs(4)));

@@ -1,4 +1,4 @@
-//! `millpond tree`: the supervision tree of a node, or of all, drawn once or again and again.
+//! `millpond tree`: prints the supervision tree of one node or all nodes, once or continuously.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -12,35 +12,35 @@ use millpond_actors::tree::{Detail, TreeReport, draw};
 use super::screen::Screen;
 use super::{NodesArgs, ask, in_words};
 
-/// Between two drawings of `--watch`.
+/// Refresh interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Show who runs, since when, and what was started again and why
+/// Show the supervision tree: each actor's state, uptime and restarts
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond tree                                  the tree of the node on this machine
-  millpond tree --full                           every actor, with its restart policy
-  millpond tree --node http://10.0.0.2:3100      of another one
-  millpond tree --all-nodes --watch              of the whole cluster, drawn again each second
+  millpond tree                                show the local node
+  millpond tree --full                         show every actor and its restart policy
+  millpond tree --node http://10.0.0.2:3100    show another node
+  millpond tree --all-nodes --watch            show the whole cluster, refreshed every second
   millpond tree --json | jq '.. | select(.state? == "down")'
 
-Exit codes: 0 drawn, 1 no answer, or with --all-nodes a node that does not answer."#)]
+Exit codes: 0 success, 1 the node (or, with --all-nodes, any node) did not respond."#)]
 pub(crate) struct Args {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Every node of the cluster, as the node asked reaches it
+    /// Show every node of the cluster, as seen from the queried node
     #[arg(long)]
     all_nodes: bool,
-    /// Draw every actor; otherwise those that are well share a line
+    /// Show every actor; by default healthy actors are collapsed into one line
     #[arg(long)]
     full: bool,
-    /// Draw it again each second until interrupted
+    /// Refresh every second until interrupted
     #[arg(long, conflicts_with = "json")]
     watch: bool,
-    /// Print what the node answers
+    /// Print the node's JSON response
     #[arg(long)]
     json: bool,
-    /// Do not page
+    /// Do not use a pager
     #[arg(long)]
     no_pager: bool,
 }
@@ -55,11 +55,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let mut ticks = tokio::time::interval(WATCH_EVERY);
     loop {
         ticks.tick().await;
-        // A terminal may have another size by now.
+        // The terminal may have been resized.
         let screen = Screen::stdout();
-        // A node that is away comes back; whoever watches wants to see that.
+        // Show errors and keep watching, because an unreachable node may come back.
         let text = shown(&args, &screen).await.map_or_else(|error| format!("{}\n", in_words(&error)), |(text, _)| text);
-        // Home, the text with the rest of each line erased, then the rest of the screen: it does not flicker.
+        // To avoid flicker, move the cursor home, overwrite each line and erase its rest, then erase the rest of the screen.
         let text = match screen.height() {
             Some(height) => format!("\x1b[H{}\x1b[J", top(&text, height).replace('\n', "\x1b[K\n")),
             None => text,
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     }
 }
 
-/// The beginning of a text that a terminal shows without scrolling, and how much is left.
+/// Truncates text to the terminal height and notes the number of omitted lines.
 fn top(text: &str, height: usize) -> String {
     let lines: Vec<&str> = text.lines().collect();
     if lines.len() < height {
@@ -80,7 +80,7 @@ fn top(text: &str, height: usize) -> String {
     format!("{}\n({} more lines)\n", lines[..kept].join("\n"), lines.len() - kept)
 }
 
-/// The text, and whether every node showed its tree.
+/// Returns the output, and whether every node returned its tree.
 async fn shown(args: &Args, screen: &Screen) -> Result<(String, bool)> {
     let (paint, width) = (screen.paint, screen.width().unwrap_or(usize::MAX));
     let detail = if args.full { Detail::Full } else { Detail::Folded };
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_that_is_too_low_is_told_what_it_does_not_show() {
+    fn output_taller_than_the_terminal_is_truncated_with_a_note() {
         assert_eq!(top("1\n2\n3\n", 4), "1\n2\n3\n");
         assert_eq!(top("1\n2\n3\n4\n", 4), "1\n2\n(2 more lines)\n");
     }

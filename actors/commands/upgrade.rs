@@ -1,4 +1,4 @@
-//! `millpond upgrade`: ends the upgrade of a cluster.
+//! `millpond upgrade`: finalizes a rolling upgrade.
 
 use std::process::ExitCode;
 
@@ -9,15 +9,14 @@ use serde_json::json;
 use super::NodesArgs;
 use super::admin::{cluster, post, told};
 
-/// End an upgrade once every node runs the new build
+/// Finish a rolling upgrade once every node runs the new version
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Nodes are upgraded one after the other: stop one, start it with the new binary, wait until
-`millpond status` says that it is ready, go on with the next. Until the upgrade is finished the cluster
-writes only what the build before can read, and each node may go back to it.
+#[command(after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
+Until you finish the upgrade, the cluster writes only formats that the previous version can read, so any node can be downgraded.
 
 Examples:
-  millpond node list                             says for which nodes the upgrade waits
-  millpond upgrade finish                        from now on no node can go back
+  millpond node list          show which nodes still need to be upgraded
+  millpond upgrade finish     finish the upgrade; nodes can no longer be downgraded
 
 Exit codes: 0 the upgrade is finished, 1 it is not."#)]
 pub(crate) struct Args {
@@ -30,13 +29,16 @@ enum Command {
     Finish(Finish),
 }
 
-/// Let the cluster use what only the new build knows. No node can go back to the build before
+/// Enable the features of the new version. After this, nodes cannot be downgraded
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "Example:\n  millpond upgrade finish\n\nEvery node must be connected and run the new build.")]
+#[command(after_help = r#"Example:
+  millpond upgrade finish
+
+Every node must be connected and run the new version."#)]
 struct Finish {
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Print one JSON object
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
@@ -45,6 +47,6 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let Command::Finish(args) = args.command;
     post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
     let level = cluster(&args.nodes).await?.upgrade.newest;
-    told(args.json, &json!({ "level": level }), &format!("the upgrade is finished: the cluster has level {level}"))?;
+    told(args.json, &json!({ "level": level }), &format!("the upgrade is finished: the cluster version is {level}"))?;
     Ok(ExitCode::SUCCESS)
 }

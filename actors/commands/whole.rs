@@ -1,5 +1,5 @@
-//! Whether a cluster of local processes is whole: every shard on as many nodes as it should be, all of them alive and up to
-//! date, and nothing on its way. The demo and the benchmarks wait for it.
+//! Checks whether a local cluster is fully replicated: every shard has enough live, caught-up replicas and no move is in progress. Used by
+//! the demo and the benchmarks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,33 +14,30 @@ use millpond_actors::listeners::http::nodes::{ClusterReport, MoveReport};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-/// What a look at the cluster found.
+/// A snapshot of the cluster's replication state.
 #[derive(Clone, Debug)]
 pub(crate) struct Glance {
-    /// The moves under way, as the first node that answers sees them.
+    /// The moves in progress, according to the first node.
     pub(crate) moves: Vec<MoveReport>,
-    /// Shards that no living node leads, or that fewer living replicas follow closely than should.
+    /// Number of shards without a live leader or with too few live, caught-up replicas.
     pub(crate) under_replicated: usize,
-    /// Shards that each node leads, as it says itself.
+    /// Number of shards that each node reports leading.
     pub(crate) leads: BTreeMap<NodeId, usize>,
 }
 
-/// How a cluster came to be whole again.
+/// The timing of a recovery to full replication.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Restored {
     /// When the first move was seen.
     pub(crate) began: Instant,
-    /// When it was whole and no move was left.
+    /// When the cluster was fully replicated with no moves left.
     pub(crate) ended: Instant,
-    /// Moves that were seen.
+    /// Number of moves seen.
     pub(crate) moves: usize,
 }
 
 impl Glance {
-    /// Looks at the nodes that live.
-    ///
-    /// # Errors
-    /// Where one of them does not answer as it should.
+    /// Queries the given live nodes. Fails if any of them does not return a valid response.
     pub(crate) async fn take(client: &Client, urls: &[String], shards: u32, copies: usize) -> Result<Self> {
         let (mut standings, mut leads, mut moves) = (Vec::<Standing>::new(), BTreeMap::new(), None);
         for url in urls {
@@ -52,17 +49,17 @@ impl Glance {
             moves.get_or_insert(seen.moves);
         }
         let living: BTreeSet<NodeId> = leads.keys().copied().collect();
-        let Some(moves) = moves else { bail!("there is no node to ask") };
+        let Some(moves) = moves else { bail!("no node is running") };
         let short = (0..shards).filter(|shard| copies_of(ShardId(*shard), &standings, &living) < copies);
         Ok(Self { moves, under_replicated: short.count(), leads })
     }
 
-    /// Whether nothing is missing and nothing is on its way.
+    /// Returns true if no shard is under-replicated and no move is in progress.
     pub(crate) fn is_whole(&self) -> bool {
         self.moves.is_empty() && self.under_replicated == 0
     }
 
-    /// What is under way, in one line.
+    /// Summarizes the state in one line.
     pub(crate) fn words(&self) -> String {
         let shown = self.moves.iter().map(|MoveReport { shard, to, stage, .. }| {
             let to = to.map_or_else(|| "no node".to_owned(), |to: NodeId| format!("node {to}"));
@@ -73,8 +70,7 @@ impl Glance {
     }
 }
 
-/// Replicas of a shard on nodes that live, voting and as far as their leader but for what is on its way; of two that say
-/// they lead it, the one with the later term.
+/// Counts a shard's caught-up voters on live nodes, including the leader. If two nodes claim leadership, the higher term wins.
 fn copies_of(shard: ShardId, standings: &[Standing], living: &BTreeSet<NodeId>) -> usize {
     let led = standings.iter().filter(|standing| standing.shard == shard && standing.role == Role::Leader);
     let Some(led) = led.max_by_key(|standing| standing.term) else { return 0 };
@@ -85,11 +81,10 @@ fn copies_of(shard: ShardId, standings: &[Standing], living: &BTreeSet<NodeId>) 
     1 + led.followers.iter().filter(follows).count()
 }
 
-/// Waits until moves were seen and none is left, and every shard has its copies; `look` sees each glance. A look that
-/// fails is followed by another.
+/// Waits until at least one move has been seen, all moves have finished and every shard is fully replicated. Passes each snapshot to
+/// `look`. Failed polls are retried.
 ///
-/// # Errors
-/// Where it takes longer than `patience`, or `look` refuses to wait on.
+/// Fails after `patience`, or if `look` fails.
 pub(crate) async fn restored(
     client: &Client,
     urls: &[String],
@@ -98,7 +93,7 @@ pub(crate) async fn restored(
     mut look: impl FnMut(&Glance) -> Result<()>,
 ) -> Result<Restored> {
     let (started, mut began) = (Instant::now(), None);
-    let (mut moves, mut last) = (BTreeSet::new(), "nothing was seen".to_owned());
+    let (mut moves, mut last) = (BTreeSet::new(), "no poll completed".to_owned());
     while started.elapsed() < patience {
         match Glance::take(client, urls, shards, COPIES).await {
             Ok(glance) => {
@@ -115,18 +110,14 @@ pub(crate) async fn restored(
         }
         sleep(LOOK_EVERY).await;
     }
-    bail!("the cluster was not whole again within {patience:?}: {last}")
+    bail!("the cluster was not fully replicated within {patience:?}: {last}")
 }
 
-/// Copies of each shard in a cluster of three nodes or more.
+/// The replication factor of a cluster with three or more nodes.
 const COPIES: usize = 3;
-/// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// One answer, read as JSON.
-///
-/// # Errors
-/// Where the node does not answer as it should.
+/// Sends a GET request and decodes the JSON response.
 pub(crate) async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T> {
     let answer = client.get(url).await?;
     if !answer.status.is_success() {
@@ -141,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// Led by a node, with followers on nodes from 2 on that vote or learn and have so much of 1,000 entries.
+    /// Returns a leader's report with 1,000 committed entries. Each follower, on nodes 2 and up, is given as `(learner, matched index)`.
     fn led(term: u64, followers: &[(bool, u64)]) -> Standing {
         let follower = |(node, &(learner, matched)): (u64, &(bool, u64))| Follower {
             replica: ReplicaId(node),
@@ -164,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn only_living_voters_that_follow_closely_count_as_copies() {
+    fn only_caught_up_voters_on_live_nodes_count_as_replicas() {
         assert_eq!(copies_of(SHARD, &[], &living(&[1, 2, 3])), 0);
         assert_eq!(copies_of(SHARD, &[Standing::unknown(SHARD)], &living(&[1, 2, 3])), 0);
         let both = [led(1, &[(false, 1_000), (false, 900)])];
@@ -174,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_of_an_earlier_term_is_not_asked() {
+    fn a_leader_from_an_earlier_term_is_ignored() {
         let of = [led(4, &[(false, 1_000)]), led(3, &[(false, 1_000), (false, 1_000)])];
         assert_eq!(copies_of(SHARD, &of, &living(&[1, 2, 3])), 2);
         let glance = Glance { moves: Vec::new(), under_replicated: 1, leads: BTreeMap::new() };

@@ -1,4 +1,4 @@
-//! How often nodes write a sealed byte: once by the seal, and again by each merge.
+//! Measures write amplification: a byte is written once when it is sealed and again by each compaction.
 
 use anyhow::{Context as _, Result, ensure};
 use millpond_actors::client::http::Client;
@@ -6,15 +6,15 @@ use millpond_actors::client::local::LocalCluster;
 
 use super::Report;
 
-/// Bytes that are written for one sealed byte, itself included: a seal and two merges.
+/// Target for the bytes written per sealed byte: one seal and two compactions.
 const AT_MOST: f64 = 3.0;
 
-/// Asks the nodes what they wrote since they were started.
+/// Reports the write amplification since the nodes started.
 pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: &Client) -> Result<()> {
     let (mut seals, mut merges) = (0.0, 0.0);
     for node in &cluster.nodes {
         let answer = client.get(&format!("{}/metrics", node.url)).await?;
-        ensure!(answer.status.is_success(), "the metrics of node {}: {}", node.id, answer.status);
+        ensure!(answer.status.is_success(), "cannot get the metrics of node {}: {}", node.id, answer.status);
         let text = answer.text();
         seals += written(&text, "seal")?;
         merges += written(&text, "merge")?;
@@ -30,19 +30,18 @@ pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: 
     Ok(())
 }
 
-/// Seconds by the clock that merging took the nodes since they were started; each merge has one thread, so its processor
-/// time is no more.
+/// Returns the wall-clock seconds spent on compaction since the nodes started. Compaction is single-threaded, so this bounds its CPU time.
 pub(super) async fn merge_seconds(cluster: &LocalCluster, client: &Client) -> Result<f64> {
     let mut seconds = 0.0;
     for node in &cluster.nodes {
         let text = client.get(&format!("{}/metrics", node.url)).await?.text();
         let sum = text.lines().find_map(|line| line.strip_prefix("millpond_merge_seconds_sum "));
-        seconds += sum.map_or(Ok(0.0), |sum| sum.trim().parse().context("the sum of merge_seconds"))?;
+        seconds += sum.map_or(Ok(0.0), |sum| sum.trim().parse().context("parsing millpond_merge_seconds_sum"))?;
     }
     Ok(seconds)
 }
 
-/// Bytes of segments that were written by seals or by merges; a counter that was never used is not shown.
+/// Returns the segment bytes written by seals or by compaction. An unused counter is not exported and counts as zero.
 fn written(metrics: &str, by: &str) -> Result<f64> {
     let name = format!("millpond_segment_written_bytes_total{{by=\"{by}\"}} ");
     let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
@@ -54,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_seals_and_merges_wrote_is_read_from_the_metrics_of_a_node() {
+    fn written_bytes_are_parsed_from_the_metrics() {
         let text = "# TYPE millpond_segment_written_bytes counter\n\
                     millpond_segment_written_bytes_total{by=\"merge\"} 250\n\
                     millpond_sealed_bytes_total 999\n";

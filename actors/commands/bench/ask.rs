@@ -1,4 +1,4 @@
-//! Asks one node a question, alone: once, or often enough for a median, beside the processor time that an answer takes.
+//! Runs one query at a time against a node and measures its latency and CPU time.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use super::super::{human_bytes, url_query};
 use super::quantile;
 use super::questions::{Expected, LIMIT, Question, check};
 
-/// Times each query runs warm, after one that is not counted; fewer, but some, where they take long.
+/// Number of warm runs per query, after one warm-up. Slow queries run fewer times, but at least `RUNS_LEAST`.
 const RUNS: usize = 9;
 const RUNS_LEAST: usize = 3;
 const RUNS_WITHIN: Duration = Duration::from_secs(6);
 pub(super) const MINUTE: i64 = 60 * 1_000_000_000;
 
-/// Whom to ask, and about which time.
+/// The node to query and the time range.
 pub(super) struct Asked<'a> {
     pub(super) client: &'a Client,
     pub(super) node: &'a LocalNode,
@@ -31,7 +31,7 @@ pub(super) struct Asked<'a> {
 impl Asked<'_> {
     pub(super) fn url(&self, question: &Question) -> String {
         let (end, limit) = (self.end.to_string(), LIMIT.to_string());
-        // Points stand at the end of whole minutes that together are the span.
+        // Each point is at the end of a whole minute, and the minutes together cover the span.
         let is_metric = matches!(question.expected, Expected::Sum(_) | Expected::Top(_));
         let first = self.end - self.span + if is_metric { MINUTE } else { 1 };
         let last = if is_metric { self.end } else { self.end + 1 };
@@ -51,7 +51,7 @@ impl Asked<'_> {
         Ok(answer.body)
     }
 
-    /// Asks once and holds the answer to what is expected.
+    /// Runs the query once, verifies the result, and returns the latency.
     pub(super) async fn once(&self, question: &Question) -> Result<Duration> {
         let url = self.url(question);
         let began = Instant::now();
@@ -61,26 +61,26 @@ impl Asked<'_> {
         Ok(took)
     }
 
-    /// The median time of an answer, and the processor time that one takes the node on average.
+    /// Returns the median latency and the node's mean CPU time per query.
     pub(super) async fn median(&self, question: &Question) -> Result<(Duration, Duration)> {
         self.once(question).await?;
         let (mut times, began, before) = (Vec::new(), Instant::now(), self.node.cpu()?);
         while times.len() < RUNS && (times.len() < RUNS_LEAST || began.elapsed() < RUNS_WITHIN) {
             times.push(self.once(question).await?);
         }
-        let cpu = self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("a few");
+        let cpu = self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("the run count fits in u32");
         times.sort_unstable();
         Ok((quantile(&times, 0.5), cpu))
     }
 
-    /// What was read for an answer, and what took its time.
+    /// Runs the query with `explain=true` and summarizes what it read and where the time went.
     pub(super) async fn explained(&self, question: &Question) -> Result<String> {
         let answer: Value = serde_json::from_slice(&self.get(&format!("{}&explain=true", self.url(question))).await?)?;
-        explain(&answer).context("an answer without its explanation")
+        explain(&answer).context("the response has no explain section")
     }
 }
 
-/// An explanation in one line. Times of shards are of all of them together, and they run side by side.
+/// Summarizes an explain section in one line. Shard times are summed, although shards run in parallel.
 fn explain(answer: &Value) -> Option<String> {
     let explain = answer.pointer("/data/explain")?;
     let count = |path: &str| explain.pointer(path).and_then(Value::as_u64);
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_explanation_adds_up_the_shards() {
+    fn the_explain_summary_sums_the_shards() {
         let total = json!({
             "read": {"blocks": 3, "batches": 2, "records": 9, "bytes": 2_000_000, "compressedBytes": 1_000},
             "considered": {"segments": 1, "blocks": 4, "batches": 2},

@@ -1,6 +1,5 @@
-//! What sealed blocks are made of and what reading them costs, without a node: the columns of the segments that one left behind,
-//! opened and decoded on one core; and how the lines of an input pack as blocks. Both are held to what `zstd -3` makes of the
-//! same lines.
+//! Offline block benchmarks. Measures the column sizes and single-core open and decode speed of a stopped node's segments, and how well an
+//! input compresses as blocks. Sizes are compared with `zstd -3` on the same lines.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -24,25 +23,25 @@ use super::Report;
 use super::clock::Clock;
 use super::set::{Count, Packed};
 
-/// Microseconds to open a block, checksums and streams included.
+/// Target time to open a block, in microseconds, including checksums and streams.
 const OPEN_AT_MOST: f64 = 20.0;
-/// Raw megabytes that one core decodes in a second.
+/// Target decode speed on one core, in uncompressed MB/s.
 const DECODE_AT_LEAST: f64 = 500.0;
-/// Bytes of blocks over what `zstd -3` makes of real lines.
+/// Target block size relative to `zstd -3`, for real logs.
 const PACKED_AT_MOST: f64 = 0.70;
-/// Columns that are shown by name; the others together.
+/// Number of columns listed by name. The rest are summed.
 const COLUMNS_SHOWN: usize = 12;
-/// Between two lines that bring no time.
+/// Timestamp spacing for lines without a timestamp, in nanoseconds.
 const APART: i64 = 1_000_000;
 
-/// Records, and what `zstd -3` makes of their lines.
+/// A record count and the size of their lines under `zstd -3`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Baseline {
     pub(super) rows: u64,
     pub(super) zstd_bytes: u64,
 }
 
-/// A block of a segment, in the page cache.
+/// A block in a segment file, read through the page cache.
 #[derive(Debug)]
 struct InFile {
     segment: Arc<Segment>,
@@ -56,10 +55,10 @@ impl BlockBytes for InFile {
     }
 }
 
-/// Sums over blocks.
+/// Totals over the inspected blocks.
 #[derive(Debug, Default)]
 struct Looked {
-    /// Stored and raw bytes of each column.
+    /// Stored and uncompressed bytes per column.
     columns: BTreeMap<&'static str, (u64, u64)>,
     segments: u32,
     blocks: u32,
@@ -73,7 +72,7 @@ impl Looked {
     fn segment(&mut self, segment: &Arc<Segment>) -> Result<()> {
         self.segments += 1;
         for block in 0..segment.blocks().len() {
-            // Verifies it, and has it in the page cache.
+            // Verifies the block and loads it into the page cache.
             let bytes = segment.read(block)?;
             let (len, place) = (bytes.len(), Arc::new(InFile { segment: Arc::clone(segment), block }));
             let began = Instant::now();
@@ -98,7 +97,7 @@ impl Looked {
         Ok(())
     }
 
-    /// The columns that take the most, each over `zstd` bytes, and the others together.
+    /// Reports the largest columns and the sum of the rest, each relative to `zstd` bytes.
     fn report_columns(&self, report: &mut Report, zstd: f64) {
         let mut columns: Vec<(&str, u64)> = self.columns.iter().map(|(name, (stored, _))| (*name, *stored)).collect();
         columns.sort_by_key(|(_, stored)| std::cmp::Reverse(*stored));
@@ -115,7 +114,7 @@ impl Looked {
     }
 }
 
-/// Looks into every segment of a data folder, whose node does not run.
+/// Inspects every segment in the data directory of a stopped node.
 pub(super) fn report(report: &mut Report, data: &Path, shards: u32, lines: Baseline, clock: Clock) -> Result<()> {
     let disk = FolderDisk::open(data)?;
     let mut looked = Looked::default();
@@ -140,7 +139,7 @@ pub(super) fn report(report: &mut Report, data: &Path, shards: u32, lines: Basel
     Ok(())
 }
 
-/// Bytes that the same lines take packed in two ways.
+/// The size of the same lines as sealed blocks and under `zstd -3`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Packing {
     sealed: u64,
@@ -148,7 +147,8 @@ pub(super) struct Packing {
 }
 
 impl Packing {
-    /// Packs lines as they come by `zstd -3`, and sorted by stream and time as sealed blocks, which hold times and metadata too.
+    /// Compresses the lines with `zstd -3` in input order, and as sealed blocks sorted by stream and time. The blocks also hold timestamps
+    /// and metadata.
     pub(super) fn of(lines: &[Line]) -> Result<Self> {
         let mut packed = Packed::new(Count(0))?;
         lines.iter().try_for_each(|line| packed.line(&line.text))?;
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_of_blocks_add_up_to_what_is_reported() {
+    fn column_sizes_are_summed_over_blocks_and_reported() {
         let stream = Stream { tenant: "a".into(), labels: Labels::new([("b", "c")]) };
         let mut looked = Looked::default();
         for block in 0..2 {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_packed_whether_they_bring_a_time_or_not() {
+    fn lines_are_compressed_with_or_without_timestamps() {
         let mut lines = Generator::new(9).lines(3_000);
         let packing = Packing::of(&lines).unwrap();
         assert!(packing.sealed > 10_000 && packing.sealed < 2 * packing.zstd, "{packing:?}");

@@ -1,6 +1,7 @@
-//! Many who ask beside many who send. Clients ask the questions of the query bench one after the other, each as soon as it has
-//! its answer: first alone, then beside pushes, which also run alone. What is sent meanwhile is younger than what is asked
-//! for, so that every answer is still held to what plain counting finds.
+//! Measures concurrent queries and ingest in three runs: queries only, pushes only, and both together.
+//!
+//! Each client sends its next query as soon as it has a response. The pushed records are newer than the queried range, so every result can
+//! still be checked against the reference count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -21,24 +22,24 @@ use super::questions::{Expected, check};
 use super::rest::quiet;
 use super::{Report, quantile};
 
-/// Clients that ask at once.
+/// Number of concurrent query clients.
 const CLIENTS: u64 = 64;
-/// Pushes at once.
+/// Number of concurrent pushes.
 const WRITERS: usize = 8;
-/// How long each of the three runs takes.
+/// Duration of each of the three runs.
 const RUN: Duration = Duration::from_secs(15);
-/// How long a push is tried.
+/// How long a push is retried.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What a node that is busy asks to wait where it does not say.
+/// Retry delay if a 429 response has no `Retry-After` header.
 const WAIT: Duration = Duration::from_secs(1);
-/// How many times slower queries may be beside pushes.
+/// Target for the p99 query latency during ingest, as a multiple of that without ingest.
 const SLOWER_AT_MOST: f64 = 5.0;
-/// The part of the rate of pushes that must be left beside queries.
+/// Target for the ingest rate during queries, as a fraction of that without queries.
 const RATE_AT_LEAST: f64 = 0.7;
-/// Wrong answers that are shown; the others are counted.
+/// Number of wrong results to describe. The rest are only counted.
 const WRONG_SHOWN: usize = 5;
 
-/// One of the requests that clients draw from.
+/// A query that clients pick at random, with its expected result.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) name: String,
@@ -46,29 +47,29 @@ pub(super) struct Request {
     pub(super) expected: Expected,
 }
 
-/// Who asks and who sends.
+/// The query clients and writers of the benchmark.
 pub(super) struct Crowd<'a> {
     pub(super) client: &'a Client,
     pub(super) cluster: &'a LocalCluster,
     pub(super) requests: Arc<[Request]>,
-    /// Sent again and again, each time as something new.
+    /// Sent repeatedly, each time with a new idempotency key.
     pub(super) pushes: Arc<[Push]>,
 }
 
-/// What clients got.
+/// The results of the query clients.
 #[derive(Debug, Default)]
 struct Answers {
-    /// Of right answers, waits before a busy node was asked again included.
+    /// Latencies of correct responses, including retry delays.
     latencies: Vec<Duration>,
-    /// Times that the node had no room for a query.
+    /// Number of 429 responses.
     busy: u64,
     wrong: Vec<String>,
 }
 
 impl Crowd<'_> {
-    /// Runs all three.
+    /// Performs the three runs and reports them.
     pub(super) async fn measure(&self, report: &mut Report, clock: Clock) -> Result<()> {
-        clock.phase("asking each question once")?;
+        clock.phase("running each query once")?;
         for request in &*self.requests {
             let answer = ask(self.client, request, Instant::now() + PATIENCE, &mut 0).await;
             answer.with_context(|| request.name.clone())?;
@@ -78,7 +79,7 @@ impl Crowd<'_> {
         clock.phase("pushes, no clients")?;
         let sent_alone = self.send("alone").await?;
         quiet(self.cluster).await?;
-        clock.phase(&format!("{CLIENTS} clients beside pushes"))?;
+        clock.phase(&format!("{CLIENTS} clients and pushes together"))?;
         let (beside, sent_beside) = tokio::try_join!(self.ask(2), self.send("beside"))?;
 
         let p99 = alone.report(report, "no pushes", None);
@@ -91,7 +92,7 @@ impl Crowd<'_> {
         Ok(())
     }
 
-    /// Lets all clients ask; the same seed draws the same questions.
+    /// Runs all clients. The same seed picks the same queries.
     async fn ask(&self, seed: u64) -> Result<Answers> {
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::new());
         for at in 0..CLIENTS {
@@ -111,7 +112,7 @@ impl Crowd<'_> {
         }
         let mut all = Answers::default();
         while let Some(answers) = tasks.join_next().await {
-            let Answers { latencies, busy, wrong } = answers.context("a client")?;
+            let Answers { latencies, busy, wrong } = answers.context("client task failed")?;
             all.latencies.extend(latencies);
             all.wrong.extend(wrong);
             all.busy += busy;
@@ -120,7 +121,7 @@ impl Crowd<'_> {
         Ok(all)
     }
 
-    /// Sends as fast as the node takes it; how many bytes of lines it acknowledged in time.
+    /// Pushes at full speed. Returns the bytes of lines acknowledged before the run ended.
     async fn send(&self, run: &'static str) -> Result<u64> {
         let (next, acknowledged) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
         let (until, mut tasks) = (Instant::now() + RUN, JoinSet::<Result<()>>::new());
@@ -140,14 +141,14 @@ impl Crowd<'_> {
             });
         }
         while let Some(task) = tasks.join_next().await {
-            task.context("a writer")??;
+            task.context("writer task failed")??;
         }
         Ok(acknowledged.load(Ordering::Relaxed))
     }
 }
 
 impl Answers {
-    /// Says how long they took, and gives the 99th of a hundred; judged where that of another run is known.
+    /// Reports the latencies and returns the p99. If `alone` is given, checks the p99 against it.
     fn report(&self, report: &mut Report, run: &str, alone: Option<Duration>) -> Duration {
         let (p50, p99) = (quantile(&self.latencies, 0.5), quantile(&self.latencies, 0.99));
         report.figure(&format!("{CLIENTS} clients, {run}: right answers"), self.latencies.len() as f64, "");
@@ -165,7 +166,7 @@ impl Answers {
     }
 }
 
-/// How long a right answer took; `None` where the node had no room until the run was over. Counts how often it had none.
+/// Returns the latency of a correct response, or `None` if the node was still busy when the run ended. Counts 429 responses in `busy`.
 async fn ask(client: &Client, request: &Request, until: Instant, busy: &mut u64) -> Result<Option<Duration>> {
     let began = Instant::now();
     loop {
@@ -184,7 +185,7 @@ async fn ask(client: &Client, request: &Request, until: Instant, busy: &mut u64)
     }
 }
 
-/// When a node on which too many queries wait asks to be asked again.
+/// Returns the retry delay if the response is a 429.
 fn room_after(answer: &Answer) -> Option<Duration> {
     let seconds = || answer.headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok();
     (answer.status == StatusCode::TOO_MANY_REQUESTS).then(|| seconds().map_or(WAIT, Duration::from_secs))
@@ -198,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_busy_node_is_asked_again_when_it_says() {
+    fn a_busy_node_is_retried_after_the_delay_that_it_requests() {
         let answer = |status, after: Option<&str>| {
             let headers: HeaderMap = after.map(|after| (RETRY_AFTER, after.parse().unwrap())).into_iter().collect();
             room_after(&Answer { status, headers, body: Bytes::new() })
@@ -209,12 +210,12 @@ mod tests {
         assert_eq!(
             answer(StatusCode::SERVICE_UNAVAILABLE, Some("3")),
             None,
-            "a shard that nobody reads is no want of room"
+            "a 503 is an error, not backpressure"
         );
     }
 
     #[test]
-    fn queries_beside_pushes_are_judged_by_those_without() {
+    fn query_latency_during_ingest_is_checked_against_the_idle_latency() {
         let answers = |milliseconds, wrong| Answers {
             latencies: vec![Duration::from_millis(milliseconds); 3],
             busy: 2,

@@ -1,11 +1,11 @@
-//! How long a bench has run, and how long it may: every phase begins by a look at it.
+//! Tracks a benchmark's elapsed time and deadline. The deadline is checked at the start of every phase.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tokio::time::Instant;
 
-/// Cheap to copy.
+/// A benchmark's start time and deadline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     began: Instant,
@@ -18,17 +18,13 @@ impl Clock {
         Self { began, until: began + Duration::from_secs(60 * minutes) }
     }
 
-    /// # Errors
-    /// Where the time is up.
+    /// Fails if the deadline has passed.
     pub(super) fn check(self) -> Result<()> {
-        ensure!(Instant::now() < self.until, "not done within {:?}", self.until - self.began);
+        ensure!(Instant::now() < self.until, "the benchmark timed out after {:?}", self.until - self.began);
         Ok(())
     }
 
-    /// Says what is done next.
-    ///
-    /// # Errors
-    /// Where the time is up.
+    /// Prints the name of the next phase. Fails if the deadline has passed.
     pub(super) fn phase(self, what: &str) -> Result<()> {
         eprintln!("{:>6.1} s  {what}", self.began.elapsed().as_secs_f64());
         self.check()

@@ -1,4 +1,4 @@
-//! Processor time in a unit that moves with the machine: what `zstd -3` takes for the same lines on one core.
+//! Expresses CPU time relative to the host's speed, as a multiple of what `zstd -3` takes for the same lines on one core.
 
 use std::time::{Duration, Instant};
 
@@ -6,14 +6,14 @@ use anyhow::Result;
 
 use super::Report;
 
-/// Bytes of the lines that are packed, at most.
+/// Maximum size of the sample to compress.
 const SAMPLE_BYTES: usize = 32 << 20;
-/// They are packed again and again for so long.
+/// How long the sample is compressed repeatedly.
 const SAMPLE_FOR: Duration = Duration::from_secs(3);
-/// By their number, how many times the baseline all nodes may take.
+/// Targets for the total CPU time, as pairs of node count and multiple of the baseline.
 const AT_MOST: [(u64, f64); 2] = [(1, 5.0), (3, 9.0)];
 
-/// The baseline of a load. It is taken before and after, since the speed of a shared machine drifts.
+/// The zstd baseline. Measured before and after the load, because the speed of a shared host drifts.
 pub(super) struct Zstd {
     text: String,
     before: f64,
@@ -31,7 +31,7 @@ impl Zstd {
         Ok(Self { before: seconds_per_gb(&text)?, text })
     }
 
-    /// Judges the seconds that so many nodes took for a GB.
+    /// Reports `cost`, the CPU seconds per GB of all nodes, relative to the baseline.
     pub(super) fn judge(self, report: &mut Report, nodes: u64, cost: f64) -> Result<()> {
         let after = seconds_per_gb(&self.text)?;
         report.figure("baseline: zstd -3 of the lines on one core, before", self.before, "s/GB");

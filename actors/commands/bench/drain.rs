@@ -1,5 +1,4 @@
-//! A node is emptied under load: for how long writes pause while others come to lead what it led, and whether a client
-//! needs more than a second attempt.
+//! Drains a node under load. Measures how long writes pause during leadership transfers, and how many attempts a request needs.
 
 use std::time::Duration;
 
@@ -17,20 +16,19 @@ use super::super::whole::{Glance, get};
 use super::super::{CredentialsArgs, NodesArgs, admin};
 use super::{ATTEMPT, Common, READY_WITHIN, Report, Scratch, lines, quantile};
 
-/// How long a request is tried.
+/// How long a request is retried.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Load before a drain, which is the baseline.
+/// Duration of the baseline load before each drain.
 const BEFORE: Duration = Duration::from_secs(5);
-/// Time for a node to be emptied, and to lead again afterwards.
+/// Timeout for a node to be drained, or to lead a shard again afterwards.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
-/// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Raw bytes of one request.
+/// Uncompressed bytes per request.
 const REQUEST_BYTES: usize = 4 << 10;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// How many drains, of one node after the other
+    /// Number of drains; each drains the next node
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     #[command(flatten)]
@@ -41,7 +39,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let (lines, what) = lines(&args.common)?;
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(ATTEMPT);
-    let executable = std::env::current_exe().context("finding this executable")?;
+    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let folder = scratch.0.join("cluster");
     let (settings, cluster_settings) = (String::new(), String::new());
     let plan = Plan { executable, folder, nodes: 4, shards: 16, settings, cluster_settings, secure: false };
@@ -71,7 +69,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         attempts = attempts.max(traffic.most_attempts(&span));
         change(&cluster, node, "undrain").await?;
         while let Some(writer) = writers.try_join_next() {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
     }
     traffic.finish(writers).await?;
@@ -104,12 +102,12 @@ async fn change(cluster: &LocalCluster, node: u64, action: &str) -> Result<()> {
     admin::post(&nodes, &format!("/api/v1/nodes/{node}/{action}"), &json!({})).await.map(drop)
 }
 
-/// Waits until the node leads a shard and nothing moves.
+/// Waits until the node leads a shard and no move is in progress.
 async fn leads(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
     until(cluster, client, node, |_, glance| led(glance, node) > 0 && glance.is_whole()).await
 }
 
-/// Waits until nothing is left on the node and nothing moves.
+/// Waits until the node is empty and no move is in progress.
 async fn empty(cluster: &LocalCluster, client: &Client, node: u64) -> Result<()> {
     until(cluster, client, node, |member, glance| {
         led(glance, node) == 0 && member.is_empty() && glance.moves.is_empty()
@@ -135,7 +133,7 @@ async fn until(
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("node {node} was not as it should be within {DONE_WITHIN:?}: {}", glance.words());
+            bail!("node {node} did not reach the expected state within {DONE_WITHIN:?}: {}", glance.words());
         }
         sleep(LOOK_EVERY).await;
     }

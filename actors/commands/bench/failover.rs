@@ -1,4 +1,4 @@
-//! SIGKILL or SIGSTOP of a leader under load, several times: the time until acknowledged writes to its shards resume.
+//! Repeatedly kills or freezes a leader under load and measures the time until writes to its shards are acknowledged again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use tokio::time::{Instant, sleep};
 use super::super::traffic::{Pressure, Traffic};
 use super::{ATTEMPT, Common, READY_WITHIN, Report, Scratch, lines, quantile, start};
 
-/// How long a request is tried.
+/// How long a request is retried.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Load before a kill, so that every shard is written to.
+/// Duration of the load before each kill, so that every shard is being written to.
 const WARM: Duration = Duration::from_secs(2);
-/// Writes that have not resumed by then have not resumed.
+/// Timeout for writes to resume.
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
-/// Time for a restarted node to lead again before another is chosen.
+/// Timeout for finding a node that leads a shard.
 const LEAD_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// How often a leader fails
+    /// Number of leader failures
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Stop the leader with SIGSTOP, as if its machine fell silent. Node 1 takes all writes and is spared
+    /// Freeze the leader with SIGSTOP, to simulate an unresponsive host. Node 1 receives all writes and is never frozen
     #[arg(long)]
     silent: bool,
     #[command(flatten)]
@@ -65,12 +65,12 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         if args.silent { cluster.node(victim).thaw() } else { cluster.node(victim).start() }?;
         wait_ready(cluster.node(victim), &client, READY_WITHIN).await?;
         while let Some(writer) = writers.try_join_next() {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
     }
     traffic.stop();
     while let Some(writer) = writers.join_next().await {
-        writer.context("a writer")??;
+        writer.context("writer task failed")??;
     }
     worst.sort_unstable();
     every.sort_unstable();
@@ -86,7 +86,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// The node to kill, each in turn as far as it leads anything, and the shards it leads. The first nodes may be spared.
+/// Picks the next node in rotation that leads a shard, and returns it with its shards. The first `spared` nodes are never picked.
 async fn choose(
     cluster: &LocalCluster,
     client: &Client,
@@ -110,14 +110,14 @@ async fn choose(
             return Ok((wanted, led));
         }
         if Instant::now() >= deadline {
-            bail!("no node leads a shard that is written to");
+            bail!("no node leads a shard that receives writes");
         }
         turn += 1;
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// The time from the kill to the first acknowledgement of each shard, of requests that were sent after it; ascending.
+/// Returns the sorted times from the kill to each shard's first acknowledgement of a request sent after the kill.
 async fn resume(traffic: &Traffic, led: &BTreeSet<u32>, killed: Instant) -> Result<Vec<Duration>> {
     while killed.elapsed() < RESUME_WITHIN {
         let resumed: Option<Vec<Duration>> =

@@ -1,4 +1,4 @@
-//! The start of a node that holds much: killed with sealed data and a log to replay, the time until it is ready.
+//! Measures the restart time of a killed node that has sealed segments and a WAL to replay.
 
 use std::fs;
 use std::path::Path;
@@ -16,17 +16,15 @@ use super::filled::{Filled, PATIENCE, Wanted};
 use super::rest::Held;
 use super::{Common, READY_WITHIN, Report, quantile};
 
-/// The node.
 const NODE: u64 = 1;
-/// Bytes of lines that one byte of the log holds, in percent: random base64 is packed to three quarters.
+/// Bytes of lines per 100 bytes of WAL. Random base64 compresses to three quarters of its size.
 const LINES_PER_LOG_PERCENT: u64 = 134;
-/// Room in the heads for what comes between two looks, so that none is sealed for want of it.
+/// Extra head capacity for the data written between two polls, so that no head is sealed for being full.
 const HEADS_ROOM: u64 = 64 << 20;
-/// Of its memory a node gives heads less than a fifth: with so many times theirs, none is sealed for want of it.
+/// Node memory as a multiple of the head size. Heads get less than a fifth of the memory, so this avoids sealing under memory pressure.
 const HEADS_OF_MEMORY: u64 = 8;
-/// Between two looks at the heads.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// Time in which they must be full.
+/// Timeout for filling the heads.
 const HEADS_FULL_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(ClapArgs, Debug)]
@@ -34,10 +32,10 @@ pub(super) struct Args {
     /// Bytes of sealed segments on the node
     #[arg(long, default_value = "1GiB", value_parser = bytes_argument)]
     sealed: u64,
-    /// Bytes of the log that hold records which are in no segment
+    /// Bytes of unsealed records in the write-ahead log
     #[arg(long, default_value = "64MiB", value_parser = bytes_argument)]
     wal: u64,
-    /// How often it is killed and started
+    /// Number of kills and restarts
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     #[command(flatten)]
@@ -90,8 +88,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// Writes until the heads hold so many bytes, unless they still do. Heads at rest are sealed after a while, and then nothing is
-/// replayed: so this comes right before each kill.
+/// Writes until the heads hold `heads` bytes. Must run right before each kill, because idle heads are eventually sealed, which leaves
+/// nothing to replay.
 async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
     let (url, client) = (filled.cluster.node(NODE).url.clone(), &filled.client);
     let mut held = Held::by(client, &url).await?;
@@ -102,7 +100,7 @@ async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
         Pressure { writers_per_shard: 1, request_bytes: 64 << 10, patience: PATIENCE, bytes_per_second: None };
     let (writers, deadline) = (filled.traffic.start(pressure), Instant::now() + HEADS_FULL_WITHIN);
     while held.head_bytes < heads {
-        ensure!(Instant::now() < deadline, "the heads hold {} bytes, and should hold {heads}", held.head_bytes);
+        ensure!(Instant::now() < deadline, "timed out filling the heads: they hold {} of {heads} bytes", held.head_bytes);
         sleep(LOOK_EVERY).await;
         held = Held::by(client, &url).await?;
     }
@@ -110,7 +108,7 @@ async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
     Held::by(client, &url).await
 }
 
-/// Reads every file of a folder; how many bytes there were.
+/// Reads every file in a directory and returns the total size.
 fn read_through(folder: &Path) -> Result<u64> {
     let mut bytes = 0;
     for file in fs::read_dir(folder).with_context(|| format!("reading {}", folder.display()))? {
@@ -125,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_read_through() {
+    fn every_file_in_a_directory_is_read() {
         let folder = tempfile::tempdir().unwrap();
         assert!(read_through(folder.path()).is_err());
         fs::write(folder.path().join("a"), [1; 300]).unwrap();

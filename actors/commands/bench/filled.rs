@@ -1,5 +1,5 @@
-//! A cluster with as many bytes of sealed data as a bench asks for. Its lines do not compress, so that a sealed byte takes
-//! little more to make than a byte of lines.
+//! Sets up a cluster with a given amount of sealed data. The lines are nearly incompressible, so little more than that amount has to be
+//! written.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,38 +18,37 @@ use super::super::whole::get;
 use super::rest::rested;
 use super::{ATTEMPT, Common, READY_WITHIN, Scratch};
 
-/// Characters of one line; six bits of each are drawn.
+/// Characters per line. Each carries six random bits.
 const LINE_CHARACTERS: usize = 240;
-/// Text of all lines; a block holds far less, so that no line is in one twice.
+/// Total size of the lines. Far larger than a block, so that no block contains a line twice.
 const TEXT_BYTES: usize = 48 << 20;
-/// How long a request is tried.
+/// How long a request is retried.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks at how much is sealed.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Time in which some more must be sealed.
+/// Filling fails if nothing is sealed for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(120);
-/// What the name of a segment's file ends with.
+/// File extension of segments.
 const SEGMENT: &str = "blocks";
 
-/// What to make.
+/// The cluster and amount of data to set up.
 pub(super) struct Wanted<'a> {
     pub(super) nodes: u64,
-    /// Bytes of sealed segments that the node `on` shall hold.
+    /// Bytes of sealed segments that node `on` must hold.
     pub(super) sealed: u64,
     pub(super) on: u64,
-    /// Further lines of every node's file, as TOML.
+    /// Extra TOML for each node file.
     pub(super) settings: String,
-    /// Further lines of the cluster's file, as TOML.
+    /// Extra TOML for the cluster file.
     pub(super) cluster_settings: String,
     pub(super) common: &'a Common,
 }
 
-/// The cluster at rest. The folder goes when it is dropped, after the nodes.
+/// An idle cluster filled with data. On drop, the nodes are stopped before the directory is removed.
 pub(super) struct Filled {
     pub(super) cluster: LocalCluster,
     pub(super) client: Client,
     pub(super) traffic: Traffic,
-    /// Files of segments on the node that was asked for, and their bytes.
+    /// The segment files on the target node. `sealed` is their total size.
     pub(super) files: Vec<PathBuf>,
     pub(super) sealed: u64,
     pub(super) scratch: Scratch,
@@ -58,10 +57,10 @@ pub(super) struct Filled {
 impl Filled {
     pub(super) async fn make(wanted: Wanted<'_>) -> Result<Self> {
         let Wanted { nodes, sealed, on, settings, cluster_settings, common } = wanted;
-        ensure!(common.input.is_none(), "this bench makes its own lines: leave --input out");
+        ensure!(common.input.is_none(), "this benchmark generates its own lines: omit --input");
         let scratch = Scratch::make(common)?;
         let client = Client::new(ATTEMPT);
-        let executable = std::env::current_exe().context("finding this executable")?;
+        let executable = std::env::current_exe().context("locating the millpond executable")?;
         let plan = Plan {
             executable,
             folder: scratch.0.join("cluster"),
@@ -75,21 +74,21 @@ impl Filled {
         let traffic = Traffic::learn(incompressible(1, TEXT_BYTES), client.clone(), cluster.urls()).await?;
         let (url, data) = (cluster.node(on).url.clone(), cluster.node(on).data.clone());
         fill(&traffic, &client, &url, sealed).await?;
-        // Heads at rest are sealed as well, so what is sealed stays as it is from here on.
+        // Wait until the idle heads are sealed too, so that the segments stop changing.
         rested(&cluster, &client).await?;
         let files = segment_files(&data)?;
         let sealed = files.iter().map(|file| Ok(fs::metadata(file)?.len())).sum::<Result<u64>>()?;
         Ok(Self { cluster, client, traffic, files, sealed, scratch })
     }
 
-    /// What the data is, in words.
+    /// Describes the data set for the report.
     pub(super) fn data(&self) -> String {
         let raw = self.traffic.totals().line_bytes;
         format!("{raw} bytes of random base64 lines; {} bytes in {} segments", self.sealed, self.files.len())
     }
 }
 
-/// Writes at full speed until the node has sealed as much.
+/// Writes at full speed until the node holds `sealed` bytes of segments.
 async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Result<()> {
     let bar = ProgressBar::new(sealed);
     bar.set_style(ProgressStyle::with_template("filling {bar:40} {bytes}/{total_bytes}").expect("a valid template"));
@@ -107,14 +106,14 @@ async fn fill(traffic: &Traffic, client: &Client, url: &str, sealed: u64) -> Res
         bar.set_position(most);
         sleep(LOOK_EVERY).await;
         while let Some(writer) = writers.try_join_next() {
-            writer.context("a writer")??;
+            writer.context("writer task failed")??;
         }
     }
     bar.finish_and_clear();
     traffic.finish(writers).await
 }
 
-/// Lines of drawn base64 characters, of one stream.
+/// Generates lines of random base64 characters in a single stream.
 fn incompressible(seed: u64, bytes: usize) -> Vec<Line> {
     const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut draw = Generator::new(seed);
@@ -129,7 +128,7 @@ fn incompressible(seed: u64, bytes: usize) -> Vec<Line> {
     (0..bytes.div_ceil(LINE_CHARACTERS)).map(|_| line()).collect()
 }
 
-/// Every segment below a data folder, in order of names.
+/// Returns the sorted paths of all segments in a data directory.
 fn segment_files(data: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let shards = data.join("shards");
@@ -150,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_do_not_compress_below_what_was_drawn() {
+    fn the_lines_do_not_compress_below_their_entropy() {
         let lines = incompressible(3, 1 << 20);
         let text: String = lines.iter().map(|line| line.text.as_str()).collect();
         assert!(text.len() >= 1 << 20 && lines.iter().all(|line| line.text.len() == LINE_CHARACTERS));
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_found_below_the_folders_of_shards() {
+    fn segments_are_found_in_the_shard_directories() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join("shards/3")).unwrap();
         for name in ["shards/3/1-2.blocks", "shards/3/9.snapshot", "shards/3/3-4.blocks.part"] {

@@ -1,4 +1,4 @@
-//! Three nodes with many shards and nothing to do: share of a core and memory of each.
+//! Measures the CPU and memory usage of three idle nodes with many shards.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::{ATTEMPT, Common, Report, Scratch, start};
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Shards of the cluster, with three replicas each
+    /// Number of shards, each with three replicas
     #[arg(long, default_value_t = 64)]
     shards: u32,
-    /// How long to look
+    /// Duration of the measurement
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Pushes of 1 MiB of raw lines to one node or three: throughput, processor time of the nodes, latency and disk, beside
+//! Pushes requests of 1 MiB of lines to a cluster and measures throughput, node CPU time, latency and disk usage. The baselines are
 //! decoding the same bodies and appending them to a file.
 
 use std::collections::BTreeMap;
@@ -24,44 +24,44 @@ use super::cost::Zstd;
 use super::rest::rested;
 use super::{ATTEMPT, Common, MEMORY_AT_MOST, Report, Scratch, amplification, lines, quantile, start_secured};
 
-/// Raw bytes of lines in one push.
+/// Uncompressed bytes of lines per push.
 pub(super) const PUSH_BYTES: usize = 1 << 20;
-/// Bytes that the append baseline writes before it syncs.
+/// Bytes that the append baseline writes between syncs.
 const GROUP_BYTES: usize = 4 << 20;
-/// How long a push is tried.
+/// How long a push is retried.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Milliseconds within which 99 of 100 pushes are to be answered at half of the greatest rate.
+/// Target p99 push latency at half the maximum rate, in milliseconds.
 const P99_AT_MOST: f64 = 30.0;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Nodes of the cluster; with three every record is on a majority
+    /// Number of nodes; with three or more, every record is stored on a majority
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=5))]
     pub(super) nodes: u64,
     /// Bytes of lines to send
     #[arg(long, default_value = "1GB", value_parser = bytes_argument)]
     pub(super) bytes: u64,
-    /// Pushes at once
+    /// Number of concurrent pushes
     #[arg(long, default_value_t = 8)]
     pub(super) writers: usize,
-    /// Nodes speak TLS, with each other and with clients, and ask for a token
+    /// Use TLS between nodes and for clients, and require a token
     #[arg(long)]
     secure: bool,
-    /// Compare what these protocols cost with Loki's push; without a name, all of them
+    /// Compare the CPU cost of these protocols with Loki's push API; without a name, compares all protocols
     #[arg(long, value_name = "NAME", num_args = 0.., value_delimiter = ',', conflicts_with = "secure")]
     protocol: Option<Vec<Dialect>>,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// A push, ready to send.
+/// An encoded push request.
 #[derive(Clone, Debug)]
 pub(super) struct Push {
     pub(super) body: Bytes,
     pub(super) line_bytes: usize,
 }
 
-/// What a load came to.
+/// The measurements of one load run.
 pub(super) struct Loaded {
     pub(super) took: Duration,
     pub(super) line_bytes: u64,
@@ -135,7 +135,8 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// Sends the pushes to new nodes, evenly spread over a time. No push waits for another, and its latency counts from when it was due.
+/// Sends the pushes to a fresh cluster, evenly spaced across `over`. The load is open-loop: no push waits for another, and latency is
+/// measured from the scheduled send time.
 async fn at_half_rate(report: &mut Report, args: &Args, pushes: Vec<Push>, over: Duration) -> Result<()> {
     let scratch = Scratch::make(&args.common)?;
     let (cluster, client) = start_secured(&scratch, args.nodes, args.secure, ATTEMPT).await?;
@@ -156,7 +157,7 @@ async fn at_half_rate(report: &mut Report, args: &Args, pushes: Vec<Push>, over:
     Ok(())
 }
 
-/// The lines, repeated to at least `bytes`, as pushes; each record has its own time, so no push is a retry of another.
+/// Encodes the lines, repeated to at least `bytes`, as pushes. Each record has a unique timestamp, so no push is deduplicated as a retry.
 fn prepare(lines: &[Line], bytes: u64) -> Vec<Push> {
     let selectors: Vec<String> = lines
         .iter()
@@ -168,7 +169,7 @@ fn prepare(lines: &[Line], bytes: u64) -> Vec<Push> {
         let mut streams: BTreeMap<&str, StreamBody> = BTreeMap::new();
         let mut line_bytes = 0;
         while line_bytes < PUSH_BYTES {
-            let (line, selector) = rows.next().expect("a cycle of lines has no end");
+            let (line, selector) = rows.next().expect("a cycle never ends");
             let stream = streams.entry(selector).or_insert_with(|| StreamBody::new(selector.as_str()));
             stream.push(timestamp, &line.text, line.metadata.iter().map(|(n, v)| (n.as_str(), v.as_str())));
             timestamp += 1;
@@ -180,7 +181,7 @@ fn prepare(lines: &[Line], bytes: u64) -> Vec<Push> {
     pushes
 }
 
-/// Shows how far a load of so many bytes of lines is.
+/// Returns a progress bar for a load of `line_bytes`.
 pub(super) fn bar(line_bytes: u64) -> ProgressBar {
     let bar = ProgressBar::new(line_bytes);
     bar.set_style(
@@ -225,14 +226,14 @@ pub(super) async fn load(
     drop(sender);
     let mut latencies = Vec::new();
     while let Some(task) = tasks.join_next().await {
-        latencies.extend(task.context("a writer")??);
+        latencies.extend(task.context("writer task failed")??);
     }
     let took = began.elapsed();
     bar.finish_and_clear();
     Ok(Loaded { took, line_bytes, latencies })
 }
 
-/// Time on one core to undo snappy and walk the protobuf of every push, and nothing else.
+/// Returns the single-core time to decompress and decode every push.
 fn decode_only(pushes: &[Push]) -> Result<Duration> {
     let began = Instant::now();
     let mut bytes = 0;
@@ -242,20 +243,20 @@ fn decode_only(pushes: &[Push]) -> Result<Duration> {
     let took = began.elapsed();
     anyhow::ensure!(
         bytes == pushes.iter().map(|push| push.line_bytes).sum::<usize>(),
-        "the pushes decode to other lines"
+        "the decoded pushes differ in size from the lines that were encoded"
     );
     Ok(took)
 }
 
 fn decoded_line_bytes(body: &[u8]) -> Result<usize> {
     use prost::Message as _;
-    let raw = snap::raw::Decoder::new().decompress_vec(body).context("a push that was encoded here")?;
-    let request = wire::PushRequest::decode(Bytes::from(raw)).context("a push that was encoded here")?;
+    let raw = snap::raw::Decoder::new().decompress_vec(body).context("decompressing a generated push")?;
+    let request = wire::PushRequest::decode(Bytes::from(raw)).context("decoding a generated push")?;
     let entries = request.streams.iter().flat_map(|stream| &stream.entries);
     Ok(entries.map(|entry| entry.line.len()).sum())
 }
 
-/// The published push message, as a generated decoder reads it.
+/// Loki's push message, decoded by prost as a baseline.
 mod wire {
     use prost::Message;
 
@@ -290,7 +291,7 @@ mod wire {
     }
 }
 
-/// Time to append every body to a file, with an fdatasync every 4 MiB.
+/// Returns the time to append every body to a file, with an fdatasync every 4 MiB.
 fn append_only(path: &Path, pushes: &[Push]) -> Result<Duration> {
     let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let began = Instant::now();
@@ -314,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pushes_hold_the_bytes_asked_for_and_no_two_are_alike() {
+    fn pushes_have_the_requested_size_and_are_all_different() {
         let pushes = prepare(&Generator::new(3).lines(1_000), 3_000_000);
         assert_eq!(pushes.len(), 3);
         assert!(pushes.iter().all(|push| (PUSH_BYTES..PUSH_BYTES + 1_024).contains(&push.line_bytes)));
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_of_the_sorted_values() {
+    fn quantiles_index_into_the_sorted_values() {
         let values: Vec<Duration> = (1..=100).map(Duration::from_millis).collect();
         assert_eq!(quantile(&values, 0.5), Duration::from_millis(51));
         assert_eq!(quantile(&values, 0.99), Duration::from_millis(100));

@@ -1,5 +1,4 @@
-//! `millpond bench`: the project's own load tool. Every bench prints the machine, the data, the figures, and beside them
-//! the baselines measured in the same run.
+//! `millpond bench`: the built-in benchmarks. Each prints the hardware, the data set, its results, and baselines measured in the same run.
 
 mod amplification;
 mod ask;
@@ -44,32 +43,31 @@ use millpond_actors::client::local::{LocalCluster, Plan};
 
 use report::Report;
 
-/// Time for nodes to serve after their start.
+/// Timeout for nodes to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Time for one attempt; a node answers 504 before.
+/// Timeout for one attempt. A node responds with 504 before it expires.
 const ATTEMPT: Duration = Duration::from_secs(15);
-/// Lines that the generator makes for a bench; they are repeated.
+/// Number of lines to generate. Benchmarks repeat them as needed.
 const GENERATED_LINES: usize = 400_000;
-/// Memory that a node may take under load, in MB.
+/// Target for a node's peak memory under load, in MB.
 const MEMORY_AT_MOST: f64 = (400 << 20) as f64 / 1e6;
 
-/// Measure this machine with this binary
+/// Run benchmarks on this host
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Examples:
-  millpond bench ingest                              one node, 1 GB of generated lines in 1 MiB pushes
-  millpond bench ingest --bytes 200MB --protocol     every protocol beside Loki's push
+#[command(after_help = r#"Examples:
+  millpond bench ingest                             one node, 1 GB of generated lines in 1 MiB pushes
+  millpond bench ingest --bytes 200MB --protocol    compare every protocol with Loki's push API
   millpond bench ingest --nodes 3 --bytes 2GB --input app.log.zst
-  millpond bench requests --seconds 3600              an hour of requests of one record: rate, cost, memory
-  millpond bench failover --json                     ten kills of a leader
-  millpond bench rehome --fill 2GiB                  lose one of four nodes
-  millpond bench fill --sealed 10GiB --wal 256MiB    restart a node that holds much
-  millpond bench query --rows 200000 --input logs.ndjson.zst    ten queries, each held to a plain count and to its figure
-  millpond bench streams                             50,000 streams in 2,000 segments on one node
+  millpond bench requests --seconds 3600            one hour of single-record requests
+  millpond bench failover --json                    kill a leader ten times
+  millpond bench rehome --fill 2GiB                 lose one of four nodes
+  millpond bench fill --sealed 10GiB --wal 256MiB   restart a node that holds 10 GiB
+  millpond bench query --rows 200000 --input logs.ndjson.zst   check and time ten queries
+  millpond bench streams                            50,000 streams in 2,000 segments on one node
   millpond bench idle
 
-Nodes are child processes on free ports of 127.0.0.1. Run a release build; the load shares the machine with the nodes, but
-their processor time is counted alone.")]
+The nodes run as child processes on free ports of 127.0.0.1. Use a release build. The load generator shares the host with the
+nodes, but only the nodes' CPU time is reported."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     bench: Bench,
@@ -77,46 +75,46 @@ pub(crate) struct Args {
 
 #[derive(Subcommand, Debug)]
 enum Bench {
-    /// Throughput, processor time, latency and disk of pushes
+    /// Measure ingest throughput, CPU time, latency and disk usage
     Ingest(ingest::Args),
-    /// One record a request, from many connections: rate, processor time of each, and memory
+    /// Measure single-record requests from many connections: rate, CPU time and memory
     Requests(requests::Args),
-    /// More than a node can take: what it stores, how soon it refuses the rest, and queries meanwhile
+    /// Overload a node and measure what it stores, how fast it rejects the rest, and query latency
     Overload(overload::Args),
-    /// Ten queries over a day of logs: alone, cold, and by many clients beside pushes; what the blocks take
+    /// Measure ten queries over a day of logs (warm, cold, and concurrent with ingest) and block sizes
     Query(query::Args),
-    /// A node with many streams in many small segments: queries, pushes and memory
+    /// Measure queries, ingest and memory with many streams in many small segments
     Streams(streams::Args),
-    /// The log of one node against plain appends
+    /// Compare the write-ahead log with plain file appends
     Wal(wal::Args),
-    /// Time until writes resume after a leader was killed
+    /// Measure the time until writes resume after a leader is killed
     Failover(failover::Args),
-    /// What nodes cost that do nothing
+    /// Measure the CPU and memory usage of idle nodes
     Idle(idle::Args),
-    /// A node lost for good: how fast its replicas are made anew
+    /// Measure how fast replicas are rebuilt after a node is permanently lost
     Rehome(rehome::Args),
-    /// Time until a node is ready that holds much
+    /// Measure the restart time of a node that holds a lot of data
     Fill(fill::Args),
-    /// For how long writes pause while a node is emptied
+    /// Measure how long writes pause while a node is drained
     Drain(drain::Args),
-    /// How fast one core makes records of a file
+    /// Measure how fast one core parses a file into records
     Read(read::Args),
-    /// One tenant that sends ten times what it may: how long the others wait
+    /// Measure the latency of other tenants while one sends ten times its rate limit
     Tenants(tenants::Args),
-    /// What it costs to check a token
+    /// Measure the cost of verifying a token
     Tokens(token::Args),
 }
 
-/// What every bench takes.
+/// Arguments shared by the benchmarks.
 #[derive(ClapArgs, Clone, Debug)]
 struct Common {
-    /// Print one JSON object
+    /// Print the results as JSON
     #[arg(long)]
     json: bool,
-    /// Where data goes while it runs; it must be empty. Choose the disk to measure
-    #[arg(long, value_name = "FOLDER")]
+    /// Empty directory for temporary data, on the disk that you want to measure
+    #[arg(long, value_name = "DIR")]
     folder: Option<PathBuf>,
-    /// Lines to send instead of generated ones; plain or NDJSON, also .gz and .zst
+    /// File of lines to send instead of generated ones: plain text or NDJSON, optionally compressed (.gz, .zst)
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
 }
@@ -148,15 +146,15 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// A folder of this bench alone, removed when it ends.
+/// The benchmark's working directory. Removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
     fn make(common: &Common) -> Result<Self> {
         let name = format!("millpond-bench-{}", std::process::id());
         let path = common.folder.clone().unwrap_or_else(|| std::env::temp_dir().join(name));
-        fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
-        ensure!(path.read_dir()?.next().is_none(), "{} is not empty: name another --folder", path.display());
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        ensure!(path.read_dir()?.next().is_none(), "{} is not empty: choose another --folder", path.display());
         Ok(Self(path))
     }
 }
@@ -173,14 +171,14 @@ async fn start(scratch: &Scratch, nodes: u64, shards: u32, client: &Client) -> R
     start_with(scratch, nodes, shards, "", client).await
 }
 
-/// A cluster whose nodes speak TLS and ask who sends, where `secure`, and a client of it.
+/// Starts a cluster and returns it with a client. If `secure` is set, it uses TLS and tokens.
 async fn start_secured(
     scratch: &Scratch,
     nodes: u64,
     secure: bool,
     attempt: Duration,
 ) -> Result<(LocalCluster, Client)> {
-    let executable = std::env::current_exe().context("finding this executable")?;
+    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let plan = Plan { nodes, secure, ..Plan::three(executable, scratch.0.join("cluster")) };
     let mut cluster = LocalCluster::prepare(&plan)?;
     let client = Client::with(attempt, cluster.credentials()?);
@@ -192,7 +190,7 @@ async fn start_secured(
     Ok((cluster, client))
 }
 
-/// The same with lines for the file of each node.
+/// Like [`start`], but appends `settings` to each node's configuration file.
 async fn start_with(
     scratch: &Scratch,
     nodes: u64,
@@ -200,14 +198,14 @@ async fn start_with(
     settings: &str,
     client: &Client,
 ) -> Result<LocalCluster> {
-    let executable = std::env::current_exe().context("finding this executable")?;
+    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let folder = scratch.0.join("cluster");
     let (settings, cluster_settings) = (settings.to_owned(), String::new());
     let plan = Plan { executable, folder, nodes, shards, settings, cluster_settings, secure: false };
     Ok(LocalCluster::start(&plan, client, READY_WITHIN).await?)
 }
 
-/// The lines to send, and what they are.
+/// Returns the lines to send and a description of them.
 fn lines(common: &Common) -> Result<(Vec<Line>, String)> {
     let Some(path) = &common.input else {
         let lines = Generator::new(1).lines(GENERATED_LINES);
@@ -225,7 +223,7 @@ fn lines(common: &Common) -> Result<(Vec<Line>, String)> {
     Ok((lines, format!("{count} lines of {}", path.display())))
 }
 
-/// The value below which the share `of` of the sorted values lies.
+/// Returns the quantile `of` (0 to 1) of sorted values.
 fn quantile(sorted: &[Duration], of: f64) -> Duration {
     let at = ((sorted.len() as f64 * of) as usize).min(sorted.len().saturating_sub(1));
     sorted.get(at).copied().unwrap_or_default()

@@ -1,5 +1,5 @@
-//! More than a node can take, from few connections and from many: what it still stores, how soon it refuses the rest, whether anything
-//! is stored twice, and how quick it is for people meanwhile and after. Beside it the rate of as many senders as it serves well.
+//! Overloads a node from varying numbers of connections. Measures the rate that it still stores, how fast it rejects the rest, the stored
+//! record count, and query latency during and after the overload. The baseline is a load that the node handles well.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,30 +15,29 @@ use super::requests::body;
 use super::wire::{Reply, Wire};
 use super::{ATTEMPT, Common, Report, Scratch, quantile, start};
 
-/// Senders that a node serves well.
+/// Number of senders in the baseline run.
 const FEW: usize = 64;
-/// The part of its best rate that a node stores however much is sent.
+/// Target for the stored rate under overload, as a fraction of the baseline.
 const KEPT_AT_LEAST: f64 = 0.8;
-/// Milliseconds in which it refuses what it cannot take.
+/// Target p99 latency of a rejection, in milliseconds.
 const REFUSED_AT_MOST: f64 = 100.0;
-/// Milliseconds in which it answers a cheap query.
+/// Target p95 latency of a cheap query, in milliseconds.
 const QUERY_AT_MOST: f64 = 50.0;
 /// A cheap query: the last lines of one stream.
 const QUERY: &str = "/loki/api/v1/query_range?query=%7Bapp%3D%22login%22%2Chost%3D%22h7%22%7D&limit=10&since=60s";
-/// Time between two of them.
 const QUERY_EVERY: Duration = Duration::from_millis(100);
-/// How soon after the load a node is as quick as before.
+/// Time allowed after the load for latency to return to normal.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Connections that send as fast as they are answered; several numbers are tried one after the other
+    /// Number of connections, each sending as fast as it gets responses; several values are run in sequence
     #[arg(long, value_delimiter = ',', default_value = "300,4000")]
     connections: Vec<usize>,
-    /// How long each number of them sends
+    /// Duration of each run
     #[arg(long, default_value_t = 15)]
     seconds: u64,
-    /// Records in each request
+    /// Records per request
     #[arg(long, default_value_t = 1)]
     records: usize,
     #[command(flatten)]
@@ -52,7 +51,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let client = Client::new(ATTEMPT);
     let mut cluster = start(&scratch, 1, 16, &client).await?;
     let url = cluster.urls().remove(0);
-    let address: SocketAddr = url.trim_start_matches("http://").parse().context("the address of the node")?;
+    let address: SocketAddr = url.trim_start_matches("http://").parse().context("parsing the node address")?;
     let length = Duration::from_secs(args.seconds);
 
     let best = press(address, FEW, args.records, length).await?;
@@ -83,15 +82,15 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// What many senders and one person came to.
+/// The results of the senders and the query client in one run.
 #[derive(Default)]
 struct Pressed {
     stored: u64,
-    /// How long each refusal took; sorted.
+    /// Sorted latencies of the rejected requests.
     refused: Vec<Duration>,
-    /// Refusals without a time to come again.
+    /// Number of rejections without a `Retry-After` header.
     curt: u64,
-    /// How long each query took; sorted.
+    /// Sorted query latencies.
     queries: Vec<Duration>,
 }
 
@@ -107,13 +106,13 @@ impl Pressed {
                 self.refused.push(reply.took);
                 self.curt += u64::from(!reply.retry_after);
             }
-            status => anyhow::bail!("a push was answered with {status}"),
+            status => anyhow::bail!("a push failed with status {status}"),
         }
         Ok(())
     }
 }
 
-/// Sends for so long from so many connections, and asks as a person would.
+/// Sends from `connections` connections for `length`, while one client runs queries.
 async fn press(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<Pressed> {
     let began = Instant::now();
     let mut senders: JoinSet<Result<Pressed>> = JoinSet::new();
@@ -123,19 +122,19 @@ async fn press(to: SocketAddr, connections: usize, records: usize, length: Durat
             let mut wire = Wire::connect(to).await.context("connecting")?;
             while began.elapsed() < length {
                 number += 1;
-                pressed.count(wire.push(&body(sender, number, records)).await.context("a push")?)?;
+                pressed.count(wire.push(&body(sender, number, records)).await.context("sending a push")?)?;
             }
             Ok(pressed)
         });
     }
-    // A person has a machine of their own, where nothing waits behind thousands of senders: here a thread.
+    // Give the query client its own thread, like a user on another host, so that it does not queue behind thousands of senders.
     let person = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(ask_until(to, began + length))
     });
-    let mut all = Pressed { queries: person.await.context("a person")??, ..Pressed::default() };
+    let mut all = Pressed { queries: person.await.context("query client failed")??, ..Pressed::default() };
     while let Some(sender) = senders.join_next().await {
-        let pressed = sender.context("a sender")??;
+        let pressed = sender.context("sender task failed")??;
         all.stored += pressed.stored;
         all.curt += pressed.curt;
         all.refused.extend(pressed.refused);
@@ -145,19 +144,19 @@ async fn press(to: SocketAddr, connections: usize, records: usize, length: Durat
     Ok(all)
 }
 
-/// How long each of the cheap queries took that were asked until then.
+/// Runs the cheap query repeatedly until `end` and returns the latencies.
 async fn ask_until(to: SocketAddr, end: Instant) -> Result<Vec<Duration>> {
     let (mut person, mut took) = (Wire::connect(to).await?, Vec::new());
     while Instant::now() < end {
         let reply = person.get(QUERY).await?;
-        ensure!(reply.status == 200, "a query was answered with {}", reply.status);
+        ensure!(reply.status == 200, "a query failed with status {}", reply.status);
         took.push(reply.took);
         sleep(QUERY_EVERY).await;
     }
     Ok(took)
 }
 
-/// How long so many cheap queries take, one after the other; sorted.
+/// Runs the cheap query `times` times in sequence and returns the sorted latencies.
 async fn asked(of: SocketAddr, times: usize) -> Result<Vec<Duration>> {
     let (mut wire, mut took) = (Wire::connect(of).await?, Vec::with_capacity(times));
     for _ in 0..times {
@@ -167,11 +166,11 @@ async fn asked(of: SocketAddr, times: usize) -> Result<Vec<Duration>> {
     Ok(took)
 }
 
-/// The records that the node holds.
+/// Returns the number of records stored on the node.
 async fn count(client: &Client, url: &str) -> Result<u64> {
     let query = "sum(count_over_time({app=\"login\"}[1h]))".replace('"', "%22").replace('{', "%7B").replace('}', "%7D");
     let answer = client.get(&format!("{url}/loki/api/v1/query?query={query}")).await?;
-    let answer: Value = serde_json::from_slice(&answer.body).context("the count")?;
+    let answer: Value = serde_json::from_slice(&answer.body).context("decoding the record count")?;
     let count = answer["data"]["result"][0]["value"][1].as_str().and_then(|count| count.parse().ok());
     count.with_context(|| format!("no count in {answer}"))
 }

@@ -1,5 +1,5 @@
-//! The lines of a set as plain files, as they come and packed by `zstd -3`: what is counted in them, which answers are held to,
-//! and how long plain searches of them take. It does not know the node, nor its queries.
+//! The query benchmark's data set as plain files, uncompressed and compressed with `zstd -3`. Provides the reference counts that query
+//! results are checked against, and grep-style search times as baselines. Independent of the node and its query engine.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,24 +14,24 @@ use regex::bytes::Regex;
 use super::quantile;
 use super::set::{Packed, Row, Set};
 
-/// What the questions look for in the text of lines.
+/// The patterns that the benchmark queries search for.
 pub(super) const SUBSTRING: &str = "12.34.5";
 pub(super) const PASSWORD: &str = r"(Failed|Accepted) password for .* from 1[0-9]{2}\.[0-9]+\.";
 pub(super) const WORD: &str = r"\berror\b";
-/// A name and a number. No letter of it is known, so that there is nothing to look for first.
+/// A `name=number` pair. The pattern has no letter literals to prefilter on.
 pub(super) const PAIR: &str = "[a-z]+=[0-9]+";
-/// The field of the JSON lines that holds a status of 500 or more, as somebody with `rg` would ask for it.
+/// Matches a status of 500 or more in a JSON line, as an `rg` user would write it.
 const JSON_STATUS: &str = r#""status":5[0-9][0-9]"#;
-/// Bytes of a file that are searched at once.
+/// Bytes of a file to search at a time.
 const PIECE: usize = 4 << 20;
-/// Lines among which one is looked for whose id stands in no other.
+/// Number of lines sampled to find a unique ID.
 const CANDIDATES: u64 = 256;
-/// Characters of an id, at least.
+/// Minimum length of an ID.
 const ID_LEAST: usize = 12;
-/// Times each plain search of raw lines runs, and of packed ones, which takes longer and varies less.
+/// Number of runs of each baseline search, on raw and on compressed lines. The latter is slower and varies less.
 const RUNS: (usize, usize) = (3, 1);
 
-/// What plain counting finds in the lines of a span.
+/// Reference counts for the lines in a time range.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Counted {
     pub(super) by_service: BTreeMap<String, u64>,
@@ -39,9 +39,9 @@ pub(super) struct Counted {
     pub(super) errors: BTreeMap<String, u64>,
     /// Lines with a status of 500 or more.
     pub(super) failed: u64,
-    /// Of them those that are JSON.
+    /// The subset of `failed` that is JSON.
     pub(super) failed_json: u64,
-    /// Lines of `hdfs` with the word `block`.
+    /// Lines of the `hdfs` service that contain `block`.
     pub(super) blocks: u64,
     pub(super) substring: u64,
     pub(super) password: u64,
@@ -62,32 +62,32 @@ impl Counted {
     }
 }
 
-/// A set that was written as plain lines, in the order of their times.
+/// A data set written as plain lines in timestamp order.
 pub(super) struct Plain {
     path: PathBuf,
     packed: PathBuf,
-    /// Where the last quarter of an hour begins in the file.
+    /// File offset at which the last 15 minutes begin.
     short_at: u64,
-    /// Bytes of the lines, each with its end.
+    /// Size of the lines, including newlines.
     pub(super) bytes: u64,
-    /// What `zstd -3` made of the lines.
+    /// Size of the lines under `zstd -3`.
     pub(super) zstd_bytes: u64,
-    /// An id that stands in one line, before the last quarter of an hour, and one of the same shape that stands in none.
+    /// An ID that occurs in exactly one line, before the last 15 minutes. `absent` has the same shape and occurs in none.
     pub(super) needle: String,
     pub(super) absent: String,
     pub(super) day: Counted,
     pub(super) short: Counted,
 }
 
-/// How long a plain search of all lines took.
+/// The times of one baseline search over all lines.
 pub(super) struct Searched {
-    /// Which question it stands beside.
+    /// The query that this is the baseline for.
     pub(super) name: &'static str,
     pub(super) raw: Duration,
     pub(super) unpacked: Duration,
 }
 
-/// What makes the plain searches.
+/// The implementation of the baseline searches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Searcher {
     /// The commands `rg` and `zstd`.
@@ -97,14 +97,14 @@ pub(super) enum Searcher {
 }
 
 impl Searcher {
-    /// The commands where both are there.
+    /// Uses the commands if both are installed, otherwise the crates.
     pub(super) fn find() -> Self {
         let runs =
             |name: &str| Command::new(name).arg("--version").output().is_ok_and(|output| output.status.success());
         if runs("rg") && runs("zstd") { Self::Commands } else { Self::Crates }
     }
 
-    /// What searches the raw lines, and what the packed ones, as a report calls them.
+    /// Returns the report names of the raw and the compressed search.
     pub(super) fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::Commands => ("rg -c of the raw lines", "zstd -dc | rg -c"),
@@ -117,7 +117,7 @@ impl Searcher {
 }
 
 impl Plain {
-    /// Writes the lines, and counts what is counted by fields. `tick` is called for each row and may end it.
+    /// Writes the lines and computes the field-based counts. Calls `tick` for each row and stops if it fails.
     pub(super) fn write(set: &Set, short_from: i64, folder: &Path, tick: impl Fn() -> Result<()>) -> Result<Self> {
         let (path, packed_path) = (folder.join("raw.log"), folder.join("raw.log.zst"));
         let mut file = BufWriter::with_capacity(1 << 20, File::create(&path)?);
@@ -150,12 +150,12 @@ impl Plain {
         Ok(Self { path, packed: packed_path, short_at, bytes, zstd_bytes, needle, absent, day, short })
     }
 
-    /// Raw bytes over what `zstd -3` makes of them.
+    /// Returns the `zstd -3` compression ratio.
     pub(super) fn ratio(&self) -> f64 {
         self.bytes as f64 / self.zstd_bytes as f64
     }
 
-    /// Counts what is counted by the text of lines, and holds the needle to be there once and the absent id not at all.
+    /// Computes the text-based counts. Verifies that `needle` occurs once and `absent` never.
     pub(super) fn count_lines(&mut self) -> Result<()> {
         let texts = [&self.needle, &self.absent, SUBSTRING].map(|text| Regex::new(&regex::escape(text)));
         let [needle, absent, substring] = texts;
@@ -168,7 +168,7 @@ impl Plain {
             Ok(counts)
         };
         let [needle, absent, substring, password, word, pairs] = counts(0)?;
-        ensure!(needle == 1 && absent == 0, "{} is there {needle} times, {} {absent}", self.needle, self.absent);
+        ensure!(needle == 1 && absent == 0, "{} occurs {needle} times (expected 1), {} occurs {absent} times (expected 0)", self.needle, self.absent);
         (self.day.substring, self.day.password) = (substring, password);
         (self.day.word, self.day.pairs) = (word, pairs);
         let [_, _, substring, password, word, pairs] = counts(self.short_at)?;
@@ -177,7 +177,7 @@ impl Plain {
         Ok(())
     }
 
-    /// The median time of plain searches of all lines, raw ones from the page cache.
+    /// Returns the median time of each baseline search. Raw lines are read from the page cache.
     pub(super) fn searches(&self, searcher: Searcher) -> Result<Vec<Searched>> {
         let texts = [("needle", &*self.needle), ("absent", &self.absent), ("substring", SUBSTRING), ("last", "block")];
         let texts = texts.map(|(name, text)| (name, regex::escape(text)));
@@ -216,21 +216,21 @@ fn median(runs: usize, work: impl Fn() -> Result<()>) -> Result<Duration> {
     Ok(quantile(&times, 0.5))
 }
 
-/// Runs a search; `rg` ends with 1 where it finds nothing.
+/// Runs a search command. `rg` exits with 1 if it finds nothing, which is not an error.
 fn run(command: &mut Command) -> Result<()> {
     let output = command.output().with_context(|| format!("running {command:?}"))?;
     match output.status.code() {
         Some(0 | 1) => Ok(()),
-        _ => bail!("{command:?} ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr)),
+        _ => bail!("{command:?} failed with {}: {}", output.status, String::from_utf8_lossy(&output.stderr)),
     }
 }
 
-/// An expression whose classes are ASCII, as those of the queries are.
+/// Compiles a regex with ASCII-only character classes, as in queries.
 fn ascii(expression: &str) -> Result<Regex> {
     Ok(Regex::new(&format!("(?-u){expression}"))?)
 }
 
-/// The longest word of letters and digits in a line that may be an id.
+/// Returns the longest alphanumeric word in a line that looks like an ID.
 fn id_of(text: &str) -> Option<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric());
     words
@@ -238,19 +238,19 @@ fn id_of(text: &str) -> Option<&str> {
         .max_by_key(|word| word.len())
 }
 
-/// One of the ids that stands once in a file; of several the one in the middle.
+/// Returns a candidate that occurs exactly once in the file. Picks the middle one if there are several.
 fn only_one(path: &Path, mut candidates: Vec<String>) -> Result<String> {
-    // The longest come first, so that none is taken for the beginning of another.
+    // Sort longest first, so that no ID matches as the prefix of another.
     candidates.sort_by_key(|id| std::cmp::Reverse(id.len()));
     candidates.dedup();
-    ensure!(!candidates.is_empty(), "the set has no id to look for");
+    ensure!(!candidates.is_empty(), "the data set has no ID to search for");
     let any = Regex::new(&candidates.join("|"))?;
     let mut counts: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
     pieces(&mut open(path, 0)?, |piece| {
         any.find_iter(piece).for_each(|found| *counts.entry(found.as_bytes().to_vec()).or_default() += 1);
     })?;
     candidates.retain(|id| counts.get(id.as_bytes()) == Some(&1));
-    ensure!(!candidates.is_empty(), "no id of the set stands in one line alone");
+    ensure!(!candidates.is_empty(), "the data set has no ID that occurs exactly once");
     Ok(candidates.swap_remove(candidates.len() / 2))
 }
 
@@ -260,7 +260,7 @@ fn open(path: &Path, from: u64) -> Result<BufReader<File>> {
     Ok(BufReader::with_capacity(PIECE, file))
 }
 
-/// Reads whole lines, some mebibytes at once.
+/// Passes the input to `take` in chunks of a few MiB that end at line boundaries.
 fn pieces(from: &mut impl BufRead, mut take: impl FnMut(&[u8])) -> Result<()> {
     let mut piece = Vec::with_capacity(PIECE + 4_096);
     loop {
@@ -274,7 +274,7 @@ fn pieces(from: &mut impl BufRead, mut take: impl FnMut(&[u8])) -> Result<()> {
     }
 }
 
-/// How many lines match.
+/// Returns the number of matching lines.
 fn search(from: &mut impl BufRead, regex: &Regex) -> Result<u64> {
     let mut count = 0;
     pieces(from, |piece| {
@@ -293,13 +293,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_counted_once_however_often_they_match() {
+    fn a_line_with_several_matches_is_counted_once() {
         let count = |regex: &str| search(&mut &b"a a\nb\na\n\nxa"[..], &Regex::new(regex).unwrap()).unwrap();
         assert_eq!((count("a"), count("x"), count("nowhere")), (3, 1, 0));
     }
 
     #[test]
-    fn pieces_end_where_lines_do() {
+    fn chunks_end_at_line_boundaries() {
         let line = "y".repeat(1_000);
         let text = format!("{line}\n").repeat(2 * PIECE / 1_001) + "y";
         let (mut lines, mut all) = (0, 0);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_stands_once_is_told_from_those_that_stand_twice() {
+    fn only_an_id_that_occurs_once_is_chosen() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), "blk_123456789012 x\nblk_123456789012 y\nid 1234567890123\n").unwrap();
         let ids = || ["123456789012", "1234567890123"].map(str::to_owned).to_vec();

@@ -1,4 +1,5 @@
-//! `bench ingest --protocol`: the same records through each protocol, each time into a new cluster, beside Loki's push in protobuf.
+//! `bench ingest --protocol`: sends the same records through each protocol into a fresh cluster, and compares the CPU time with Loki's
+//! protobuf push.
 
 use std::time::Duration;
 
@@ -19,12 +20,11 @@ use super::ingest::{Args, PUSH_BYTES, bar};
 use super::rest::{Held, quiet};
 use super::{ATTEMPT, READY_WITHIN, Report, Scratch, lines};
 
-/// Processor time of a protocol over that of Loki's push.
+/// Target for a protocol's CPU time, as a multiple of Loki's push.
 const COST_AT_MOST: f64 = 1.3;
-/// Between two looks at the heads.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// The lines, repeated to so many bytes, as the records of requests. Each has a time, a service and a text.
+/// Repeats the lines up to `bytes` and groups them into requests. Each record has a timestamp, a service and a text.
 fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
     let (mut rows, mut time) = (lines.iter().cycle(), now() / 1_000 * 1_000);
     let request = |_| {
@@ -48,11 +48,11 @@ fn requests(lines: &[Line], bytes: u64) -> Vec<Vec<Sample<'_>>> {
     (0..bytes.div_ceil(PUSH_BYTES as u64)).map(request).collect()
 }
 
-/// Processor time of all nodes until everything is sealed.
+/// Returns the CPU time that all nodes take to ingest and seal the records.
 async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Result<Duration> {
     let bodies: Vec<Bytes> = requests.iter().map(|samples| dialect.encode(samples)).collect();
     let (scratch, client) = (Scratch::make(&args.common)?, Client::new(ATTEMPT));
-    let executable = std::env::current_exe().context("finding this executable")?;
+    let executable = std::env::current_exe().context("locating the millpond executable")?;
     let mut cluster =
         LocalCluster::prepare(&Plan { nodes: args.nodes, ..Plan::three(executable, scratch.0.join("cluster")) })?;
     let ports = Ports::of(&cluster);
@@ -66,7 +66,7 @@ async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Re
     let (mut ends, began) = (std::collections::BTreeMap::new(), tokio::time::Instant::now());
     for url in cluster.urls() {
         while Held::by(&client, &url).await?.head_bytes > 0 {
-            ensure!(began.elapsed() < READY_WITHIN, "{url} does not seal its heads");
+            ensure!(began.elapsed() < READY_WITHIN, "timed out waiting for {url} to seal its heads");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         let standings: Vec<Standing> = get(&client, &format!("{url}/api/v1/replicas")).await?;
@@ -75,8 +75,8 @@ async fn cost(args: &Args, dialect: Dialect, requests: &[Vec<Sample<'_>>]) -> Re
         );
     }
     let (stored, sent) = (ends.values().sum::<u64>(), requests.iter().map(Vec::len).sum::<usize>());
-    ensure!(stored == sent as u64, "{dialect:?}: {stored} of {sent} records are stored");
-    ensure!(quiet(&cluster).await?, "the nodes do not come to rest");
+    ensure!(stored == sent as u64, "{dialect:?}: only {stored} of {sent} records were stored");
+    ensure!(quiet(&cluster).await?, "timed out waiting for the nodes to become idle");
     Ok(cluster.cpu()?.saturating_sub(before))
 }
 

@@ -1,6 +1,7 @@
-//! Ten queries over a day of logs on one node: each answer is held to a plain count of the same lines, and then timed, warm,
-//! over the whole day and over its last quarter of an hour, and cold. Then the node's blocks are looked into, and many clients
-//! ask beside many pushes. Beside all that stand plain searches of the same lines, and the figures that the engine is to reach.
+//! Runs ten queries over a day of logs on one node.
+//!
+//! Each result is checked against a reference count, then timed warm (over the day and its last 15 minutes) and cold. The benchmark then
+//! inspects the node's blocks and runs concurrent queries and pushes. The report includes grep-style baselines and the performance targets.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -30,63 +31,64 @@ use super::rest::rested;
 use super::set::{self, Row, SPAN, Set};
 use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, amplification, lines, spellings, start};
 
-/// A node ends a query before.
+/// Longer than the node's own query timeout.
 const PATIENCE: Duration = Duration::from_secs(65);
-/// Pushes at once.
+/// Number of concurrent pushes.
 const WRITERS: usize = 8;
 const SHARDS: u32 = 16;
-/// Lines of the input of which templates are made.
+/// Maximum number of input lines to use as templates.
 const TEMPLATES_MAX: usize = 24_000;
-/// The short range: a quarter of an hour.
+/// The short query range.
 const SHORT: i64 = 15 * MINUTE;
-/// What a query may take over the short range, in milliseconds.
+/// Target latency over the short range, in milliseconds.
 const SHORT_AT_MOST: f64 = 10.0;
-/// What a search of all lines of the day may take, over a plain search of the raw lines.
+/// Target latency of a full-day search, as a fraction of the baseline search of the raw lines.
 const SEARCH_AT_MOST: f64 = 0.4;
-/// What a query may take cold: so many times what it takes warm, and so many milliseconds.
+/// Target cold latency: a multiple of the warm latency, plus milliseconds.
 const COLD_AT_MOST: (f64, f64) = (3.0, 20.0);
-/// Raw megabytes of lines that one core runs through an expression in a second.
+/// Target regex scan rate on one core, in uncompressed MB/s.
 const EXPRESSION_AT_LEAST: f64 = 250.0;
-/// The least processor time that can be told.
+/// The resolution of CPU time measurements.
 const CPU_LEAST: Duration = Duration::from_millis(10);
-/// Allocated bytes of segments and manifests over what `zstd -3` makes of the lines.
+/// Target disk usage of segments and manifests, relative to `zstd -3` of the lines.
 const DISK_AT_MOST: f64 = 0.65;
-/// Pushes that are made ready before many clients are measured; they are sent again and again.
+/// Number of pushes to prepare for the concurrent run. They are sent repeatedly.
 const PUSHES_READY: usize = 64;
-/// Lines between two looks at the clock.
+/// Number of lines between deadline checks.
 const LOOK_EVERY: u64 = 1 << 14;
 
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Every answer is held to plain counting in the same lines; one that differs is shown as WRONG. What is measured, in this order:
-  the load, sealing and merging included
-  ten queries over 24 hours and 15 minutes, and an expression without a literal
-  the ten after a restart, nothing cached
-  columns, opening and decoding of the node's blocks
-  the JSON query where values hold escaped quotes
-  64 clients without pushes and beside them
-  with --input: how its lines pack as sealed blocks
+#[command(after_help = r#"Every result is checked against a reference count of the same lines, and a mismatch is reported as WRONG.
 
-A figure with a bound says PASS or MISS. --rows 200000 gives a first look.")]
+The benchmark measures, in order:
+  loading the data, including sealing and compaction
+  ten queries over 24 hours and over 15 minutes, and a regex without a literal
+  the same ten queries after a restart, with cold caches
+  the column sizes of the node's blocks, and the time to open and decode them
+  the JSON query on values that contain escaped quotes
+  64 query clients, without and with concurrent ingest
+  with --input: the size of its lines as sealed blocks
+
+A measurement that has a target is marked PASS or MISS. For a quick run, use --rows 200000."#)]
 pub(super) struct Args {
-    /// Records of the set; 7,000,000 are about a gigabyte
+    /// Number of records in the data set; 7,000,000 are about 1 GB
     #[arg(long, default_value_t = 7_000_000, value_parser = clap::value_parser!(u64).range(10_000..=100_000_000))]
     rows: u64,
-    /// Exit with 1 where a figure is more than it may be; a wrong answer always does
+    /// Exit with 1 if a performance target is missed; a wrong query result always exits with 1
     #[arg(long)]
     pub(super) strict: bool,
-    /// Give up after so many minutes
+    /// Time limit for the whole benchmark
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// The set, as it is sent and as plain lines.
+/// The data set and its reference files.
 struct Day {
     set: Set,
     plain: Plain,
-    /// The last whole minute that was over when it was made, as dashboards ask for it.
+    /// The end of the data set: the last whole minute before it was generated, as dashboards would request.
     end: i64,
     searcher: Searcher,
     searches: Vec<Searched>,
@@ -96,18 +98,18 @@ impl Day {
     fn make(rows: u64, mut input: Vec<Line>, folder: &Path, clock: Clock) -> Result<Self> {
         input.truncate(TEMPLATES_MAX);
         let end = now() / MINUTE * MINUTE;
-        clock.phase("finding how much of the lines is drawn anew")?;
+        clock.phase("calibrating the compression ratio of the data set")?;
         let set = Set::new(&input, usize::try_from(rows)?, end)?;
         drop(input);
         let plain = make_plain(&set, end, folder, clock)?;
         set::check_ratio(plain.ratio())?;
-        clock.phase("searching the lines plainly")?;
+        clock.phase("running the baseline searches")?;
         let searcher = Searcher::find();
         let searches = plain.searches(searcher)?;
         Ok(Self { set, plain, end, searcher, searches })
     }
 
-    /// Every question, with the name of its range and the range.
+    /// Returns every query with the name and length of its range.
     fn questions(&self) -> impl Iterator<Item = (&'static str, i64, Question)> {
         let ranges = [("24h", SPAN, &self.plain.day), ("15m", SHORT, &self.plain.short)];
         ranges.into_iter().flat_map(|(range, span, counted)| {
@@ -122,7 +124,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let scratch = Scratch::make(&args.common)?;
     let mut packing = None;
     if args.common.input.is_some() {
-        clock.phase("packing the lines of the input")?;
+        clock.phase("compressing the input lines")?;
         packing = Some(Packing::of(&input)?);
     }
     let day = Day::make(args.rows, input, &scratch.0, clock)?;
@@ -140,7 +142,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     amplification::report(&mut report, &bench.cluster, &bench.client).await?;
     bench.ask_cold(&mut report, warm).await?;
     bench.look_into_blocks(&mut report).await?;
-    clock.phase("JSON in other spellings")?;
+    clock.phase("querying JSON formatting variants")?;
     spellings::measure(&mut report, &bench.cluster, &bench.asked(SPAN), &day.set, day.plain.day.failed_json).await?;
     bench.ask_beside_pushes(&mut report).await?;
     drop(bench);
@@ -152,7 +154,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// One node and the set that it holds.
+/// A node and the data set that it holds.
 struct Bench<'a> {
     clock: Clock,
     day: &'a Day,
@@ -172,8 +174,8 @@ impl Bench<'_> {
         let before = cluster.cpu()?;
         let pushes = pushes(&day.set, day.set.iter());
         let loading = ingest::load(cluster, client, ingest::bar(day.plain.bytes), pushes, WRITERS);
-        let loaded = timeout_at(clock.until, loading).await.context("loading took too long")??;
-        clock.phase("waiting until idle heads are sealed and the node rests")?;
+        let loaded = timeout_at(clock.until, loading).await.context("loading timed out")??;
+        clock.phase("waiting for the node to seal its heads and become idle")?;
         let rested = rested(cluster, client).await?;
         report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested, zstd)?;
         let merging = amplification::merge_seconds(cluster, client).await?;
@@ -182,7 +184,7 @@ impl Bench<'_> {
         report_storage(report, &self.asked(SPAN), &day.plain).await
     }
 
-    /// The median of each question, where it is answered right.
+    /// Returns the median latency of each query, or `None` for a wrong result.
     async fn ask_warm(&self, report: &mut Report) -> Result<Vec<Option<Duration>>> {
         let mut warm = Vec::new();
         for (range, span, question) in self.day.questions() {
@@ -192,7 +194,7 @@ impl Bench<'_> {
         Ok(warm)
     }
 
-    /// Every line of the day is run through an expression that names no letter.
+    /// Runs a regex without letter literals, which has to scan every line of the day.
     async fn search_without_a_literal(&self, report: &mut Report) -> Result<()> {
         let question = pairs(&self.day.plain.day);
         self.clock.phase(question.name)?;
@@ -221,9 +223,9 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Stops the node meanwhile, whose folder is its own as long as it runs.
+    /// Inspects the node's blocks. Stops the node meanwhile, because a running node owns its data directory.
     async fn look_into_blocks(&mut self, report: &mut Report) -> Result<()> {
-        self.clock.phase("looking into the blocks")?;
+        self.clock.phase("inspecting the blocks")?;
         let Plain { zstd_bytes, .. } = self.day.plain;
         let node = &mut self.cluster.nodes[0];
         node.terminate(READY_WITHIN).await?;
@@ -241,7 +243,7 @@ impl Bench<'_> {
             url: self.asked(span).url(&question),
             expected: question.expected,
         };
-        // The same lines once more, all of them younger than what is asked for.
+        // Push the same lines again, with timestamps after the queried range.
         let (set, from) = (&self.day.set, now());
         let rows = (from..).zip(set.iter()).map(|(timestamp, row)| Row { timestamp, ..row });
         let crowd = Crowd {
@@ -257,12 +259,12 @@ impl Bench<'_> {
     }
 }
 
-/// The most that the node ever held, in megabytes.
+/// Returns the node's peak memory in MB.
 fn peak_mb(cluster: &LocalCluster) -> Result<f64> {
     Ok(cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6)
 }
 
-/// Writes the set as plain lines and counts in them.
+/// Writes the reference files and computes the reference counts.
 fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain> {
     clock.phase("writing the lines")?;
     let bar = ProgressBar::new(set.rows() as u64);
@@ -273,7 +275,7 @@ fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain>
     };
     let mut plain = Plain::write(set, end - SHORT, folder, tick)?;
     bar.finish_and_clear();
-    clock.phase("counting in the lines")?;
+    clock.phase("computing the reference counts")?;
     plain.count_lines()?;
     Ok(plain)
 }
@@ -287,7 +289,7 @@ fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool
     zstd.judge(report, 1, cost)
 }
 
-/// What the sealed part of the set takes on disk, over what `zstd -3` makes of as large a part of the lines.
+/// Reports the disk usage of the sealed records, relative to `zstd -3` of the same share of the lines.
 async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -> Result<()> {
     let all = Question {
         name: "all",
@@ -298,7 +300,7 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
     };
     let answer: Value = serde_json::from_slice(&asked.get(&asked.url(&all)).await?)?;
     check(&all.expected, &answer).context("counting all records")?;
-    let count = |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("no {path} in an answer"));
+    let count = |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("the response has no {path}"));
     let (heads, records) =
         (count("/data/stats/ingester/totalLinesSent")?, count("/data/stats/summary/totalLinesProcessed")?);
     let sealed = 1.0 - heads / records;
@@ -318,7 +320,7 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
     Ok(())
 }
 
-/// Adds what the files below a folder have allocated, by what their names end with. What is not there takes nothing.
+/// Sums the allocated bytes under a directory by file extension. Ignores missing files.
 fn allocated(folder: &Path, kinds: &mut BTreeMap<String, u64>) {
     for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {
@@ -330,7 +332,7 @@ fn allocated(folder: &Path, kinds: &mut BTreeMap<String, u64>) {
     }
 }
 
-/// The median of a query, if it answers as it must. Where that is more than it may be, says what was read for it.
+/// Returns a query's median latency if its result is correct. If it misses its target, adds an explain summary to the report.
 async fn ask_warm(
     report: &mut Report,
     asked: &Asked<'_>,
@@ -388,7 +390,7 @@ fn report_searches(report: &mut Report, day: &Day) {
     report.figure("baseline: zstd -3 of all lines", plain.zstd_bytes as f64 / 1e6, "MB");
 }
 
-/// Rows of the set as pushes of about a mebibyte of lines.
+/// Encodes rows as pushes of about 1 MiB of lines.
 fn pushes(set: &Set, rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Push> {
     let mut rows = rows.peekable();
     std::iter::from_fn(move || {
@@ -409,13 +411,13 @@ fn pushes(set: &Set, rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Pu
     })
 }
 
-/// Starts the node anew, with nothing of its data in the page cache.
+/// Restarts the node and evicts its data from the page cache.
 async fn restart_cold(cluster: &mut LocalCluster, client: &Client) -> Result<()> {
     let node = &mut cluster.nodes[0];
     node.terminate(READY_WITHIN).await?;
     node.start()?;
     wait_ready(node, client, READY_WITHIN).await?;
-    // A file that was just read at the start is in the cache, whatever was dropped before.
+    // Evict after the start, because starting reads files back into the cache.
     forget(&node.data)
 }
 
@@ -438,7 +440,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_told_apart_by_what_their_names_end_with() {
+    fn allocated_bytes_are_grouped_by_file_extension() {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("3")).unwrap();
         for (name, bytes) in [("3/1-2.blocks", 5_000), ("3/3-4.blocks", 1), ("3/snapshot-9.redb", 4_097)] {

@@ -1,35 +1,35 @@
-//! What is asked about the set of the query bench, and what each answer must hold: what plain counting finds in the same lines.
+//! The queries of the query benchmark and their expected results, which come from the reference counts.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::plain::{Counted, PAIR, PASSWORD, Plain, SUBSTRING, WORD};
 
-/// Records that a search asks for.
+/// The `limit` of log queries.
 pub(super) const LIMIT: usize = 100;
 const TOP: usize = 10;
 
-/// What an answer must hold.
+/// The expected result of a query.
 #[derive(Clone, Debug)]
 pub(super) enum Expected {
     Records(u64),
-    /// The sum of all its numbers.
+    /// The sum of all sample values.
     Sum(u64),
-    /// The numbers of the first hosts, largest first.
+    /// The values of the top hosts, largest first.
     Top(Vec<u64>),
 }
 
 pub(super) struct Question {
     pub(super) name: &'static str,
     pub(super) query: String,
-    /// Whether it is asked at one moment, over the span before it.
+    /// Whether this is an instant query over the preceding span.
     pub(super) instant: bool,
     pub(super) expected: Expected,
-    /// Milliseconds that it may take over the whole day; `None` where a baseline bounds it.
+    /// Target latency over the whole day in milliseconds, or `None` if the target is relative to a baseline.
     pub(super) at_most: Option<f64>,
 }
 
-/// The ten questions about a span of the set, which ends where the set does.
+/// Returns the ten queries over a range that ends at the end of the data set.
 pub(super) fn questions(plain: &Plain, counted: &Counted, range: &str) -> Vec<Question> {
     let all = r#"{service=~".+"}"#;
     let count = |query: &str| format!("sum(count_over_time({query} [{range}]))");
@@ -76,7 +76,7 @@ pub(super) fn questions(plain: &Plain, counted: &Counted, range: &str) -> Vec<Qu
     ]
 }
 
-/// An expression that names no letter, so that every line must be run through it.
+/// Returns a regex query without letter literals, which has to scan every line.
 pub(super) fn pairs(counted: &Counted) -> Question {
     Question {
         name: "no literal",
@@ -87,9 +87,9 @@ pub(super) fn pairs(counted: &Counted) -> Question {
     }
 }
 
-/// Holds an answer to what plain counting found.
+/// Checks a response against the expected result.
 pub(super) fn check(expected: &Expected, answer: &Value) -> Result<()> {
-    let result = answer.pointer("/data/result").and_then(Value::as_array).context("an answer without a result")?;
+    let result = answer.pointer("/data/result").and_then(Value::as_array).context("the response has no result")?;
     let number = |point: &Value| point.get(1).and_then(Value::as_str).and_then(|number| number.parse::<f64>().ok());
     let values = |series: &Value| {
         let points = series.get("values").and_then(Value::as_array).cloned();
@@ -98,17 +98,17 @@ pub(super) fn check(expected: &Expected, answer: &Value) -> Result<()> {
     match expected {
         Expected::Records(count) => {
             let found: usize = result.iter().map(|stream| values(stream).len()).sum();
-            ensure!(found as u64 == *count, "{found} records, and plain counting finds {count}");
+            ensure!(found as u64 == *count, "got {found} records, expected {count}");
         }
         Expected::Sum(count) => {
             let found: f64 = result.iter().flat_map(values).filter_map(|point| number(&point)).sum();
-            ensure!(found == *count as f64, "the numbers add up to {found}, and plain counting finds {count}");
+            ensure!(found == *count as f64, "the values sum to {found}, expected {count}");
         }
         Expected::Top(counts) => {
             let mut found: Vec<f64> = result.iter().flat_map(values).filter_map(|point| number(&point)).collect();
             found.sort_unstable_by(|left, right| right.total_cmp(left));
             let counts: Vec<f64> = counts.iter().map(|count| *count as f64).collect();
-            ensure!(found == counts, "{found:?}, and plain counting finds {counts:?}");
+            ensure!(found == counts, "got {found:?}, expected {counts:?}");
         }
     }
     Ok(())
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_differs_from_plain_counting_is_told() {
+    fn a_result_that_differs_from_the_reference_count_is_an_error() {
         let vector = json!({"data": {"result": [{"metric": {}, "value": [1, "3"]}]}});
         check(&Expected::Sum(3), &vector).unwrap();
         check(&Expected::Top(vec![3]), &vector).unwrap();

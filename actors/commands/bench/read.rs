@@ -1,4 +1,4 @@
-//! How fast one core makes records of a file: lines of text, each with its time, and the same as JSON.
+//! Measures how fast one core parses a file into records, for timestamped text lines and for JSON.
 
 use std::hint::black_box;
 use std::path::PathBuf;
@@ -14,18 +14,18 @@ use super::report::Figure;
 use super::{GENERATED_LINES, Report};
 use crate::commands::now;
 
-/// How often the same bytes are read; the quickest time counts.
+/// Number of passes over the same bytes. The fastest counts.
 const PASSES: usize = 5;
-/// Megabytes of text that one core reads in a second.
+/// Target parse rate for text on one core, in MB/s.
 const TEXT_AT_LEAST: f64 = 200.0;
 const TIME: &str = "2026-12-21T20:00:00.123456Z";
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Print one JSON object
+    /// Print the results as JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// A file to read instead of generated lines
+    /// File to parse instead of generated lines
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
 }
@@ -50,7 +50,7 @@ pub(super) fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// The rate for these bytes, over that of finding their line ends.
+/// Reports the parse rate, relative to only finding the newlines.
 fn measure<'r>(report: &'r mut Report, name: &str, bytes: &Bytes) -> &'r mut Figure {
     let rate = |took: Duration| bytes.len() as f64 / 1e6 / took.as_secs_f64();
     let baseline = rate(quickest(|| memchr::memchr_iter(b'\n', bytes).count()));

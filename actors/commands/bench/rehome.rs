@@ -1,5 +1,5 @@
-//! A node of four is lost for good: how fast its replicas are made anew on the other three, beside copying the same files
-//! by plain TCP with an fsync; and what that does to writes that go on meanwhile.
+//! Permanently kills one of four nodes and measures how fast its replicas are rebuilt on the others, and how that affects concurrent
+//! writes. The baseline copies the same files over TCP with an fsync.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -20,38 +20,38 @@ use super::super::whole::{Restored, restored};
 use super::filled::{Filled, PATIENCE, Wanted};
 use super::{Common, Report, quantile};
 
-/// The node that is lost.
+/// The node to kill.
 const LOST: u64 = 4;
-/// The least time that a node may be gone before its replicas are given to others.
+/// The minimum time that a node can be down before its replicas are rebuilt elsewhere.
 const GRACE: Duration = Duration::from_secs(2);
-/// How long to wait until everything is replicated again.
+/// Timeout for full replication to be restored.
 const WHOLE_WITHIN: Duration = Duration::from_secs(900);
-/// Bytes that the baseline moves at once.
+/// Buffer size of the baseline copy.
 const PIECE_BYTES: usize = 1 << 20;
-/// Raw bytes of one request of the foreground load.
+/// Uncompressed bytes per request of the foreground load.
 const REQUEST_BYTES: usize = 16 << 10;
-/// Load that is not counted, before that which is.
+/// Duration of the unmeasured warm-up load.
 const WARM: Duration = Duration::from_secs(3);
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Bytes of sealed segments on the node that is lost
+    /// Bytes of sealed segments on the node that is killed
     #[arg(long, default_value = "256MiB", value_parser = bytes_argument)]
     fill: u64,
-    /// Bytes of lines in a second that are written during the second rehoming
+    /// Write rate during the second run, in bytes of lines per second
     #[arg(long, default_value = "5MB", value_parser = bytes_argument)]
     load: u64,
-    /// How long that load is measured before the node is lost
+    /// How long to measure that load before the node is killed
     #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Leave the second rehoming, under load, out
+    /// Skip the second run, which is under write load
     #[arg(long)]
     no_load: bool,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// A node that was lost, and what followed.
+/// The timing of a node loss and its recovery.
 struct Loss {
     killed: Instant,
     restored: Restored,
@@ -91,7 +91,7 @@ async fn fill(args: &Args) -> Result<Filled> {
     Filled::make(wanted).await
 }
 
-/// Kills the node and waits until everything has its copies on the others.
+/// Kills the node and waits until every shard is fully replicated on the others.
 async fn lose(filled: &mut Filled) -> Result<Loss> {
     filled.cluster.node(LOST).kill()?;
     let killed = Instant::now();
@@ -109,7 +109,7 @@ async fn lose(filled: &mut Filled) -> Result<Loss> {
     Ok(Loss { killed, restored })
 }
 
-/// The same again while records are written at a steady rate.
+/// Repeats the measurement under a steady write load.
 async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
     let mut filled = fill(args).await?;
     let pressure = Pressure {
@@ -142,23 +142,22 @@ async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Time to send the files over one connection on loopback, write them on the other side and make them durable. The copies
-/// are removed.
+/// Returns the time to send the files over one loopback connection, write them and sync them. Removes the copies afterwards.
 fn copy_plainly(files: &[PathBuf], into: &Path) -> Result<Duration> {
     std::fs::create_dir_all(into)?;
-    let listener = TcpListener::bind(("127.0.0.1", 0)).context("listening for the plain copy")?;
+    let listener = TcpListener::bind(("127.0.0.1", 0)).context("listening for the baseline copy")?;
     let address = listener.local_addr()?;
     let folder = into.to_owned();
     let began = Instant::now();
     let receiver = thread::spawn(move || receive(&listener, &folder));
-    let mut stream = TcpStream::connect(address).context("connecting the plain copy")?;
+    let mut stream = TcpStream::connect(address).context("connecting for the baseline copy")?;
     for file in files {
         let mut file = File::open(file).with_context(|| format!("opening {}", file.display()))?;
         stream.write_all(&file.metadata()?.len().to_le_bytes())?;
         pass(&mut file, &mut stream, u64::MAX)?;
     }
     drop(stream);
-    receiver.join().map_err(|_| anyhow!("the receiver of the plain copy panicked"))?.context("receiving")?;
+    receiver.join().map_err(|_| anyhow!("the receiver of the baseline copy panicked"))?.context("receiving")?;
     let took = began.elapsed();
     std::fs::remove_dir_all(into)?;
     Ok(took)
@@ -175,7 +174,7 @@ fn receive(listener: &TcpListener, into: &Path) -> io::Result<()> {
     files.iter().try_for_each(File::sync_all)
 }
 
-/// Moves bytes until the end or so many.
+/// Copies up to `bytes` bytes, stopping early at the end of the input.
 fn pass(from: &mut impl io::Read, into: &mut impl io::Write, bytes: u64) -> io::Result<()> {
     let mut piece = vec![0; PIECE_BYTES];
     let mut left = bytes;
@@ -196,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plain_copy_receives_what_was_sent() {
+    fn the_baseline_copy_receives_what_was_sent() {
         let folder = tempfile::tempdir().unwrap();
         let files: Vec<PathBuf> = (0..3).map(|at| folder.path().join(format!("file-{at}"))).collect();
         for (at, file) in files.iter().enumerate() {

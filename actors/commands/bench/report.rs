@@ -1,4 +1,4 @@
-//! Figures of one bench, with the machine and the data they were measured on, as text and as JSON.
+//! A benchmark's results, with the hardware and data set, formatted as text or JSON.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -6,52 +6,52 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// One bench.
+/// The results of one benchmark.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
     bench: String,
     machine: String,
     data: String,
     figures: Vec<Figure>,
-    /// What is to be said beside the figures.
+    /// Remarks printed below the measurements.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
-    /// Answers that were not as they must be.
+    /// Descriptions of incorrect query results.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     wrong: Vec<String>,
 }
 
-/// One figure.
+/// One measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct Figure {
     name: String,
     value: f64,
     unit: String,
-    /// This figure over its baseline, where it has one.
+    /// The value divided by its baseline, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     ratio: Option<f64>,
-    /// What it may be at most, where it is judged.
+    /// The upper target, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_most: Option<f64>,
-    /// What it must be at least, where it is judged.
+    /// The lower target, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     at_least: Option<f64>,
 }
 
 impl Figure {
-    /// Shows it over a baseline.
+    /// Sets the baseline.
     pub(super) fn over(&mut self, baseline: f64) -> &mut Self {
         self.ratio = (baseline > 0.0).then(|| self.value / baseline);
         self
     }
 
-    /// Judges it: no more than that is right.
+    /// Sets an upper target.
     pub(super) fn at_most(&mut self, most: f64) -> &mut Self {
         self.at_most = Some(most);
         self
     }
 
-    /// Judges it: no less than that is right.
+    /// Sets a lower target.
     pub(super) fn at_least(&mut self, least: f64) -> &mut Self {
         self.at_least = Some(least);
         self
@@ -61,12 +61,12 @@ impl Figure {
         self.at_most.is_some() || self.at_least.is_some()
     }
 
-    /// Whether it is judged and not as it should be.
+    /// Returns true if the value misses a target.
     pub(super) fn misses(&self) -> bool {
         self.at_most.is_some_and(|most| self.value > most) || self.at_least.is_some_and(|least| self.value < least)
     }
 
-    /// What is said of it beside its value.
+    /// Formats the PASS or MISS verdict for each target.
     fn judgement(&self) -> String {
         let verdict = if self.misses() { "MISS" } else { "PASS" };
         let bounds = [("most", self.at_most), ("least", self.at_least)].into_iter();
@@ -93,7 +93,7 @@ impl Report {
     pub(super) fn figure(&mut self, name: &str, value: f64, unit: &str) -> &mut Figure {
         let (name, unit) = (name.to_owned(), unit.to_owned());
         self.figures.push(Figure { name, value, unit, ratio: None, at_most: None, at_least: None });
-        self.figures.last_mut().expect("it was added")
+        self.figures.last_mut().expect("a figure was just pushed")
     }
 
     pub(super) fn figure_over(&mut self, name: &str, value: f64, unit: &str, baseline: f64) -> &mut Figure {
@@ -104,28 +104,27 @@ impl Report {
         self.figure(name, value.as_secs_f64() * 1e3, "ms")
     }
 
-    /// Says something beside the figures.
     pub(super) fn note(&mut self, note: String) {
         self.notes.push(note);
     }
 
-    /// Tells of an answer that is not as it must be: the bench failed.
+    /// Records an incorrect result, which fails the benchmark.
     pub(super) fn wrong(&mut self, what: String) {
         self.wrong.push(what);
     }
 
-    /// Whether every answer was as it must be.
+    /// Returns true if no result was incorrect.
     pub(super) fn is_right(&self) -> bool {
         self.wrong.is_empty()
     }
 
-    /// How many figures are not as they should be.
+    /// Returns the number of missed targets.
     pub(super) fn misses(&self) -> usize {
         self.figures.iter().filter(|figure| figure.misses()).count()
     }
 
     pub(super) fn json(&self) -> String {
-        serde_json::to_string(self).expect("numbers and texts")
+        serde_json::to_string(self).expect("a report contains only numbers and strings")
     }
 
     pub(super) fn text(&self) -> String {
@@ -139,7 +138,7 @@ impl Report {
         }
         let judged = figures.iter().filter(|figure| figure.is_judged()).count();
         if judged > 0 {
-            let _ = writeln!(text, "\n{} of {judged} figures as they should be", judged - self.misses());
+            let _ = writeln!(text, "\n{} of {judged} targets met", judged - self.misses());
         }
         for note in notes {
             let _ = writeln!(text, "{note}");
@@ -170,18 +169,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_is_shown_with_its_baseline() {
+    fn a_measurement_is_shown_relative_to_its_baseline() {
         let mut report = Report::new("wal", "nothing");
         report.figure("baseline", 100.0, "MB/s");
         report.figure_over("wal", 95.0, "MB/s", 100.0);
         assert!(report.text().contains("0.95 x baseline"));
         let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
         assert_eq!(json["figures"][1]["ratio"], 0.95);
-        assert!(json.get("notes").is_none() && !report.text().contains("figures as they should be"));
+        assert!(json.get("notes").is_none() && !report.text().contains("targets met"));
     }
 
     #[test]
-    fn a_figure_is_judged_only_where_it_has_a_bound() {
+    fn only_measurements_with_a_target_pass_or_miss() {
         let mut report = Report::new("query", "nothing");
         report.milliseconds("needle", Duration::from_millis(6)).at_most(3.0);
         report.milliseconds("absent", Duration::from_millis(2)).over(4.0).at_most(2.0);
@@ -189,13 +188,13 @@ mod tests {
         let text = report.text();
         assert!(text.contains("6.00 ms   MISS: at most 3.00, 2.0 times that"), "{text}");
         assert!(text.contains("2.00 ms   0.50 x baseline   PASS: at most 2.00"), "{text}");
-        assert!(text.contains("1 of 2 figures as they should be"), "{text}");
+        assert!(text.contains("1 of 2 targets met"), "{text}");
         assert_eq!((report.misses(), report.is_right()), (1, true));
         report.figure("decoding", 250.0, "MB/s").at_least(500.0);
         report.figure("searching", 500.0, "MB/s").at_least(500.0);
         let text = report.text();
         assert!(text.contains("250.00 MB/s   MISS: at least 500.00, 0.5 times that"), "{text}");
-        assert!(text.contains("2 of 4 figures as they should be"), "{text}");
+        assert!(text.contains("2 of 4 targets met"), "{text}");
         report.wrong("needle: 2 records".to_owned());
         assert!(!report.is_right() && report.text().ends_with("WRONG: needle: 2 records\n"));
     }

@@ -1,5 +1,5 @@
-//! One record a request, from many connections at once: how many a node stores in a second, what each costs, and whether its
-//! memory stays flat. Beside it the same clients against a socket that answers and does nothing.
+//! Sends single-record requests from many connections. Measures the rate, the CPU time per request, and whether memory stays flat. The
+//! baseline runs the same clients against a no-op server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,29 +17,29 @@ use super::super::now;
 use super::wire::{Wire, answer_all};
 use super::{ATTEMPT, Common, Report, Scratch, quantile, start_with};
 
-/// Requests in a second that a node stores at least.
+/// Target for stored requests per second.
 const RATE_AT_LEAST: f64 = 30_000.0;
-/// Microseconds of processor time that one may take.
+/// Target CPU time per request, in microseconds.
 const COST_AT_MOST: f64 = 45.0;
-/// How long the baseline runs.
+/// Duration of the baseline run.
 const BASELINE: Duration = Duration::from_secs(5);
-/// Time between two looks at the memory of the node.
+/// Interval between memory samples.
 const LOOK: Duration = Duration::from_secs(1);
-/// Streams that the records are of.
+/// Number of streams that the records are spread over.
 const STREAMS: usize = 64;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Connections that send, each one request after the other
+    /// Number of connections, each sending one request at a time
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// How long they send
+    /// Duration of the run
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Records in each request
+    /// Records per request
     #[arg(long, default_value_t = 1)]
     records: usize,
-    /// Memory that the node may plan with, in MiB
+    /// The node's memory limit, in MiB
     #[arg(long, default_value_t = 512)]
     memory: u64,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let settings = format!("memory_bytes = \"{}MiB\"\n", args.memory);
     let mut cluster = start_with(&scratch, 1, 16, &settings, &client).await?;
     let url = cluster.urls().remove(0);
-    let address: SocketAddr = url.trim_start_matches("http://").parse().context("the address of the node")?;
+    let address: SocketAddr = url.trim_start_matches("http://").parse().context("parsing the node address")?;
 
     let before = cluster.cpu()?;
     let sending = tokio::spawn(send(address, args.connections, args.records, Duration::from_secs(args.seconds)));
@@ -64,7 +64,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         sleep(LOOK).await;
         resident.push(cluster.node(1).resident_bytes()?.0);
     }
-    let sent = sending.await.context("the senders")??;
+    let sent = sending.await.context("sender task failed")??;
     let cost = cluster.cpu()?.saturating_sub(before);
     let peak = cluster.node(1).resident_bytes()?.1;
     drop(cluster);
@@ -97,12 +97,12 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// What many senders came to together.
+/// The combined results of all senders.
 pub(super) struct Sent {
     pub(super) count: u64,
     pub(super) refused: u64,
     pub(super) took: Duration,
-    /// Sorted; of those that were stored, each sixteenth.
+    /// Sorted latencies of every sixteenth request, if it was stored.
     pub(super) latencies: Vec<Duration>,
 }
 
@@ -112,7 +112,7 @@ impl Sent {
     }
 }
 
-/// One request with so many records; no two are alike.
+/// Returns a JSON push body with `records` unique records.
 pub(super) fn body(sender: usize, number: u64, records: usize) -> String {
     let (time, stream) = (now(), (sender + usize::try_from(number).unwrap_or(0)) % STREAMS);
     let value = |at: usize| {
@@ -124,7 +124,7 @@ pub(super) fn body(sender: usize, number: u64, records: usize) -> String {
     format!(r#"{{"streams":[{{"stream":{{"app":"login","host":"h{stream}"}},"values":[{values}]}}]}}"#)
 }
 
-/// Sends for so long from so many connections, each one request after the other.
+/// Sends from `connections` connections for `length`, one request at a time on each.
 async fn send(to: SocketAddr, connections: usize, records: usize, length: Duration) -> Result<Sent> {
     let (began, refused) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut senders: JoinSet<Result<(u64, Vec<Duration>)>> = JoinSet::new();
@@ -135,7 +135,7 @@ async fn send(to: SocketAddr, connections: usize, records: usize, length: Durati
             let (mut count, mut latencies, mut number) = (0, Vec::new(), 0);
             while began.elapsed() < length {
                 number += 1;
-                let reply = wire.push(&body(sender, number, records)).await.context("a push")?;
+                let reply = wire.push(&body(sender, number, records)).await.context("sending a push")?;
                 if reply.status != 204 {
                     refused.fetch_add(1, Ordering::Relaxed);
                     continue;
@@ -150,11 +150,11 @@ async fn send(to: SocketAddr, connections: usize, records: usize, length: Durati
     }
     let (mut count, mut latencies) = (0, Vec::new());
     while let Some(sender) = senders.join_next().await {
-        let (stored, took) = sender.context("a sender")??;
+        let (stored, took) = sender.context("sender task failed")??;
         count += stored;
         latencies.extend(took);
     }
-    ensure!(count > 0, "nothing was stored");
+    ensure!(count > 0, "no request was stored");
     latencies.sort_unstable();
     Ok(Sent { count, refused: refused.load(Ordering::Relaxed), took: began.elapsed(), latencies })
 }

@@ -1,5 +1,5 @@
-//! When nodes have nothing left to do. A head that gets no records is sealed after a while, and segments are merged then: what
-//! is measured at rest is measured after both.
+//! Waits for nodes to become idle. An idle head is sealed after a delay, which triggers compaction, so steady-state measurements have to
+//! wait for both.
 
 use std::time::Duration;
 
@@ -13,28 +13,27 @@ use tokio::time::{Instant, sleep};
 
 use super::super::whole::get;
 
-/// A cluster is quiet when each node uses less than this share of a core for this long; idle ticks alone are far below.
+/// A cluster is idle if its nodes average less than this share of a core for this long. Idle ticks use far less.
 const QUIET: (f64, Duration) = (0.05, Duration::from_secs(2));
-/// Work that is not over by then is counted as it stands.
+/// Timeout for becoming idle. After it, the benchmark continues anyway.
 const QUIET_WITHIN: Duration = Duration::from_secs(60);
-/// The same where idle heads are waited for, and merges of all that was written.
+/// Like `QUIET_WITHIN`, but also allows for sealing idle heads and compacting all written data.
 const RESTED_WITHIN: Duration = Duration::from_secs(300);
-/// Between two looks at the heads.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// What the shards of one node hold.
+/// The data held by one node's shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Held {
-    /// Raw bytes that are in no segment.
+    /// Uncompressed bytes not yet sealed.
     pub(super) head_bytes: u64,
-    /// Of them those of the fullest shard.
+    /// The size of the largest head.
     pub(super) fullest: u64,
     pub(super) segments: usize,
     pub(super) segment_bytes: u64,
 }
 
 impl Held {
-    /// As the node says itself.
+    /// Fetches the totals from the node.
     pub(super) async fn by(client: &Client, url: &str) -> Result<Self> {
         let standings: Vec<Standing> = get(client, &format!("{url}/api/v1/replicas")).await?;
         let shards = || standings.iter().filter(|standing| standing.shard != ShardId::METADATA);
@@ -47,13 +46,12 @@ impl Held {
     }
 }
 
-/// Waits until the nodes have nothing at hand; idle heads may be sealed later. Whether they came to rest.
+/// Waits until the nodes' CPU usage is low. Idle heads may still be sealed later. Returns false on timeout.
 pub(super) async fn quiet(cluster: &LocalCluster) -> Result<bool> {
     quiet_until(cluster, Instant::now() + QUIET_WITHIN).await
 }
 
-/// Waits until every head is sealed that is sealed for its rest, and the nodes have nothing left to do, merges included.
-/// Whether they came to rest.
+/// Waits until every head large enough to be sealed when idle has been sealed, and compaction has finished. Returns false on timeout.
 pub(super) async fn rested(cluster: &LocalCluster, client: &Client) -> Result<bool> {
     let deadline = Instant::now() + RESTED_WITHIN;
     for node in &cluster.nodes {

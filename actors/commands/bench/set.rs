@@ -1,31 +1,31 @@
-//! The set of the query bench: a day of lines of twenty services, made of templates that are cut from the lines of an input.
+//! The query benchmark's data set: a day of lines from twenty services, generated from templates taken from an input.
 //!
-//! A template is a line of the input with its runs of digits and of hexadecimal digits marked. To make a line, some of the
-//! runs are drawn anew and keep their length. How many is chosen so that `zstd -3` makes of the lines, in the order of their
-//! times, what it makes of logs in the field: the set is valid only between [`RATIO`]. It does not know who stores or asks.
+//! A template is an input line with its runs of decimal and hexadecimal digits marked. To generate a line, some runs are replaced by random
+//! digits of the same length. That share is calibrated so that the lines, in timestamp order, compress under `zstd -3` like production
+//! logs: the ratio must be within [`RATIO`]. This module is independent of storage and queries.
 
 use std::io::{self, Write};
 
 use anyhow::{Result, bail, ensure};
 use millpond_actors::client::input::{Generator, Line};
 
-/// Raw bytes of the lines, over what `zstd -3` makes of them.
+/// The valid range of the `zstd -3` compression ratio.
 const RATIO: (f64, f64) = (6.5, 7.2);
-/// Services, and of them those that have a host more than the others.
+/// Number of services. `HOSTS` gives the host count of the first eight and of the rest.
 const SERVICES: usize = 20;
 const HOSTS: (usize, usize) = (11, 12);
-/// The time that the set spans, in nanoseconds.
+/// The time span of the data set, in nanoseconds.
 pub(super) const SPAN: i64 = 24 * 3_600_000_000_000;
-/// Lines of which the compression is tried before the set is made.
+/// Number of lines compressed in each calibration step.
 const SAMPLE_LINES: usize = 250_000;
-/// Steps to find the share of runs that are drawn anew.
+/// Number of bisection steps for finding the share of randomized runs.
 const STEPS: usize = 9;
-/// Hexadecimal runs are ids from this length on.
+/// Minimum length at which a hexadecimal run counts as an ID.
 const HEX_LEAST: usize = 8;
-/// What draws are compared to.
+/// The denominator of the share of randomized runs.
 const WHOLE: u64 = 1 << 16;
 
-/// A line of the input, and the runs in it that may be drawn anew.
+/// An input line and the digit runs in it that can be randomized.
 struct Template {
     text: String,
     runs: Vec<(usize, usize, bool)>,
@@ -39,7 +39,7 @@ struct Service {
     templates: Vec<Template>,
 }
 
-/// One record of the set.
+/// One record of the data set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Row {
     pub(super) timestamp: i64,
@@ -51,20 +51,19 @@ pub(super) struct Row {
     pub(super) text: String,
 }
 
-/// How lines are made; the same seed, input and number of lines give the same lines.
+/// A deterministic data set generator. The same seed, input and row count give the same lines.
 pub(super) struct Set {
     services: Vec<Service>,
-    /// Runs that are drawn anew, of [`WHOLE`].
+    /// The share of runs to randomize, out of [`WHOLE`].
     anew: u64,
     rows: usize,
     start: i64,
 }
 
 impl Set {
-    /// Cuts templates from the lines and finds how much of them is drawn anew. The rows end at `end`.
+    /// Builds templates from the lines and calibrates the share of randomized runs. The rows end at `end`.
     ///
-    /// # Errors
-    /// Where the lines lack an access log, or no share gives a valid set.
+    /// Fails if the input has no access log lines or no share gives a valid compression ratio.
     pub(super) fn new(lines: &[Line], rows: usize, end: i64) -> Result<Self> {
         let services = services(lines)?;
         let mut set = Self { services, anew: 0, rows, start: end - SPAN };
@@ -87,23 +86,22 @@ impl Set {
         Ok(raw as f64 / packed.finish()?.0 as f64)
     }
 
-    /// How many records it has.
     pub(super) fn rows(&self) -> usize {
         self.rows
     }
 
-    /// The name of a row's service.
+    /// Returns the name of a row's service.
     pub(super) fn service(&self, row: &Row) -> &str {
         &self.services[row.service].name
     }
 
-    /// The records, in the order of their times.
+    /// Generates the records in timestamp order.
     pub(super) fn iter(&self) -> impl Iterator<Item = Row> {
         let mut draws = Generator::new(11);
         let gap = (SPAN / i64::try_from(self.rows).unwrap_or(i64::MAX)).max(1).cast_unsigned();
         let mut timestamp = self.start;
         (0..self.rows).map(move |_| {
-            // The mean of the gaps is the span over the rows, and the last row comes before the end.
+            // The mean gap is the span divided by the row count. Clamp, so that no row is past the end.
             timestamp += (1 + draws.draw() % (2 * gap - 1)).cast_signed();
             timestamp = timestamp.min(self.start + SPAN);
             self.row(&mut draws, timestamp)
@@ -122,13 +120,13 @@ impl Set {
                 redraw(draws, &mut text[*from..*to], *hex);
             }
         }
-        let text = String::from_utf8(text).expect("digits take the place of digits");
+        let text = String::from_utf8(text).expect("only ASCII digits were replaced");
         let Template { level, status, .. } = template;
         Row { timestamp, service, host, level: level.clone(), status: *status, text }
     }
 }
 
-/// Digits for digits; a run that does not begin with a zero still does not.
+/// Replaces a run with random digits. Never introduces a leading zero.
 fn redraw(draws: &mut Generator, run: &mut [u8], hex: bool) {
     let letters: &[u8] = if hex { b"0123456789abcdef" } else { b"0123456789" };
     let mut bits = 0_u64;
@@ -142,7 +140,7 @@ fn redraw(draws: &mut Generator, run: &mut [u8], hex: bool) {
     }
 }
 
-/// Runs of digits, and runs of hexadecimal digits that are long enough to be ids. `status` is left alone.
+/// Finds the runs of digits, and the hexadecimal runs long enough to be IDs. Skips the `status` value.
 fn runs(text: &str, status: Option<u16>) -> Vec<(usize, usize, bool)> {
     let (bytes, status) = (text.as_bytes(), status.map(|status| status.to_string()));
     let mut runs = Vec::new();
@@ -175,15 +173,12 @@ fn runs(text: &str, status: Option<u16>) -> Vec<(usize, usize, bool)> {
     runs
 }
 
-/// Holds what `zstd -3` makes of lines to what a set must give.
-///
-/// # Errors
-/// Where it packs them better or worse than logs in the field.
+/// Fails if a `zstd -3` compression ratio is outside the range typical of production logs.
 pub(super) fn check_ratio(ratio: f64) -> Result<()> {
     let (least, most) = RATIO;
     ensure!(
         (least..=most).contains(&ratio),
-        "not a valid set: zstd -3 gives {ratio:.2}, which must be {least} to {most}"
+        "the data set is not representative: its zstd -3 ratio is {ratio:.2}, but must be between {least} and {most}"
     );
     Ok(())
 }
@@ -192,13 +187,13 @@ fn field<'a>(pairs: &'a [(String, String)], name: &str) -> Option<&'a str> {
     pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }
 
-/// The status in a line of an access log: the number behind the request.
+/// Returns the status code of an access log line, which follows the request.
 fn status_in(text: &str) -> Option<u16> {
     let behind = text.split_once("HTTP/1.1\" ")?.1;
     behind.split(' ').next()?.parse().ok()
 }
 
-/// A line of an access log as a server writes it in JSON.
+/// Converts an access log line to the JSON that a web server would write.
 fn json(text: &str, status: u16) -> Option<String> {
     let mut quoted = text.split('"');
     let (before, request, numbers) = (quoted.next()?, quoted.next()?, quoted.next()?);
@@ -233,10 +228,10 @@ fn services(lines: &[Line]) -> Result<Vec<Service>> {
         add(name, level, status, line.text.clone());
     }
     if !services.iter().any(|service| service.name == "nginx-json") {
-        bail!("the input has no lines of an access log, of which the bench makes JSON lines");
+        bail!("the input has no access log lines, which the benchmark needs to generate JSON lines");
     }
     for at in 0..SERVICES.saturating_sub(services.len()) {
-        // The rest take a part of the templates of those there are, so that no two services write the same.
+        // Each extra service takes a subset of an existing service's templates, so that no two services are identical.
         let (name, from) = (format!("{}-{}", services[at].name, at + 2), &services[at].templates);
         let part = from.iter().skip(at % 2).step_by(2).map(|template| Template {
             text: template.text.clone(),
@@ -253,7 +248,7 @@ fn services(lines: &[Line]) -> Result<Vec<Service>> {
     Ok(services)
 }
 
-/// Counts bytes.
+/// A writer that only counts bytes.
 pub(super) struct Count(pub(super) u64);
 
 impl Write for Count {
@@ -267,7 +262,7 @@ impl Write for Count {
     }
 }
 
-/// Lines, each with its line end, as `zstd -3 -T1` packs them.
+/// Compresses newline-terminated lines like `zstd -3 -T1`.
 pub(super) struct Packed<W: Write> {
     encoder: zstd::stream::Encoder<'static, W>,
 }
@@ -293,14 +288,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_of_digits_and_ids_are_found_and_the_status_is_left() {
+    fn digit_runs_and_ids_are_found_and_the_status_is_skipped() {
         let text = r#""GET /a1b" 200 17 req-38101a0b deadbeef 2000"#;
         let found: Vec<&str> = runs(text, Some(200)).iter().map(|(from, to, _)| &text[*from..*to]).collect();
         assert_eq!(found, ["1", "17", "38101a0b", "2000"]);
     }
 
     #[test]
-    fn a_set_is_the_same_again_and_keeps_what_is_no_digit() {
+    fn generation_is_deterministic_and_preserves_the_line_structure() {
         let lines: Vec<Line> = Generator::new(5).lines(4_000);
         let services = services(&lines).unwrap();
         let set = Set { services, anew: WHOLE, rows: 2_000, start: 0 };

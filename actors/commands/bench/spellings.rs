@@ -1,4 +1,4 @@
-//! The JSON query of the query bench over the same objects, spelled in the ways that loggers spell them.
+//! Runs the query benchmark's JSON query over the same objects in the formatting variants that loggers produce.
 
 use anyhow::Result;
 use indicatif::ProgressBar;
@@ -13,19 +13,19 @@ use super::questions::{Expected, Question};
 use super::rest::rested;
 use super::set::{Row, Set};
 
-/// Records of one push.
+/// Records per push.
 const PUSH_ROWS: usize = 2_000;
 
 #[derive(Clone, Copy)]
 struct Spelling {
     name: &'static str,
-    /// What stands around each text, inside its quotes.
+    /// Text added at both ends of each string value.
     around: &'static str,
-    /// What follows a colon or a comma.
+    /// Whitespace after each colon and comma.
     blank: &'static str,
 }
 
-/// The first is the baseline of the others.
+/// The first variant is the baseline for the others.
 const SPELLINGS: [Spelling; 3] = [
     Spelling { name: "compact", around: "", blank: "" },
     Spelling { name: "with escaped quotes", around: "\"", blank: "" },
@@ -33,7 +33,7 @@ const SPELLINGS: [Spelling; 3] = [
 ];
 
 impl Spelling {
-    /// The stream has no `service`, so the other questions do not see it.
+    /// The stream has no `service` label, so the other queries do not match it.
     fn selector(self) -> String {
         format!("{{spelling=\"{}\"}}", self.name)
     }
@@ -56,7 +56,7 @@ impl Spelling {
     }
 }
 
-/// Sends the JSON lines of a set in each spelling, and counts the `failed` ones once they are sealed.
+/// Sends the data set's JSON lines in each variant. After sealing, times a query that must count `failed` lines.
 pub(super) async fn measure(
     report: &mut Report,
     cluster: &LocalCluster,

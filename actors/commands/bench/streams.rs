@@ -1,8 +1,8 @@
-//! Many streams in many small segments on one node: what that makes of queries, of pushes and of memory.
+//! Measures queries, ingest and memory on a node with many streams in many small segments.
 //!
-//! Heads are kept so small while the node is filled that they are sealed often, in more shards than are usual, since the
-//! segments of one shard are merged where they are many. All records are of one day that is over, so that no segment is merged
-//! because its day ended. Then the node starts anew with the usual limits, and only that life is measured.
+//! The node is filled with a very small head limit, so that it seals often. It has more shards than usual, because a shard with many
+//! segments is compacted. All records belong to one past day, so that the end of a day does not trigger compaction. The node is then
+//! restarted with default limits, and only that run is measured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,58 +23,57 @@ use super::rest::{Held, quiet};
 use super::set::SPAN;
 use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, quantile};
 
-/// Segments of a shard are merged from 125 on.
+/// A shard is compacted once it has 125 segments.
 const SHARDS: u32 = 64;
-/// The least that heads can be told to take; each is sealed at about a thirtieth of it.
+/// The smallest allowed head limit. Each head is sealed at about a thirtieth of it.
 const SMALL_HEADS: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
-/// A node ends a query before.
+/// Longer than the node's own query timeout.
 const PATIENCE: Duration = Duration::from_secs(65);
 const WRITERS: usize = 8;
-/// Raw bytes of one push while the node is filled: less than the heads take.
+/// Uncompressed bytes per push while filling. Must be below the head limit.
 const FILL_PUSH_BYTES: usize = 128 << 10;
-/// Pushes between two looks at how many segments there are.
+/// Number of pushes between checks of the segment count.
 const PUSHES_PER_LOOK: usize = 32;
-/// Services that the streams are of.
+/// Number of services that the streams belong to.
 const SERVICES: u64 = 20;
 /// Nanoseconds between two records.
 const APART: u64 = 20_000_000;
 
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-The node is filled with heads so small that they are sealed often, and then started anew with the usual limits. Only that life is
-measured: five queries, each held to what was sent, pushes to all streams, and the memory of the node.
+#[command(after_help = r#"The node is filled with a very small head limit, so that it seals many segments, and is then restarted with default limits.
+The benchmark then measures five queries (each checked against the data sent), pushes to all streams, and the node's memory.
 
 Examples:
   millpond bench streams
-  millpond bench streams --streams 1000 --segments 100 --bytes 8MB    a first look")]
+  millpond bench streams --streams 1000 --segments 100 --bytes 8MB    a quick run"#)]
 pub(super) struct Args {
-    /// Streams, each of which has records in many segments
+    /// Number of streams; each has records in many segments
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(100..=200_000))]
     streams: u64,
-    /// Segments that the node holds before it is asked
+    /// Number of segments to create before querying
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=6_000))]
     segments: u64,
-    /// Bytes of lines that are pushed at full speed in the end
+    /// Bytes of lines to push at full speed in the last phase
     #[arg(long, default_value = "128MB", value_parser = super::super::bytes_argument)]
     bytes: u64,
-    /// Give up after so many minutes
+    /// Time limit for the whole benchmark
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
     #[command(flatten)]
     pub(super) common: Common,
 }
 
-/// Records of many streams in turn, each with a number that no other has.
+/// Generates uniquely numbered records, round-robin across streams.
 struct Records {
     streams: u64,
-    /// The first moment of the day that they are of.
+    /// The start of the day that the records belong to.
     start: i64,
     sent: u64,
     line_bytes: u64,
 }
 
 impl Records {
-    /// The next records, as a push of so many bytes of lines.
+    /// Returns a push with the next `bytes` bytes of lines.
     fn push(&mut self, bytes: usize) -> Push {
         let (mut streams, mut line_bytes) = (BTreeMap::<u64, StreamBody>::new(), 0);
         while line_bytes < bytes {
@@ -89,12 +88,12 @@ impl Records {
         Push { body: http::encode(streams.values()), line_bytes }
     }
 
-    /// When a record was: after the first moment of the day, which belongs to the day before for who asks, and before its last.
+    /// Returns a record's timestamp. It is strictly inside the day, because queries attribute midnight to the previous day.
     fn time(&self, at: u64) -> i64 {
         self.start + 1 + (at * APART % SPAN.unsigned_abs()).cast_signed()
     }
 
-    /// Those of one stream.
+    /// Returns the number of records sent to a stream.
     fn of_stream(&self, stream: u64) -> u64 {
         self.sent / self.streams + u64::from(self.sent % self.streams > stream)
     }
@@ -125,12 +124,12 @@ fn labels(stream: u64) -> String {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Report> {
-    anyhow::ensure!(args.common.input.is_none(), "this bench makes its own lines: leave --input out");
+    anyhow::ensure!(args.common.input.is_none(), "this benchmark generates its own lines: omit --input");
     let clock = Clock::new(args.minutes);
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(PATIENCE);
     let plan = Plan {
-        executable: std::env::current_exe().context("finding this executable")?,
+        executable: std::env::current_exe().context("locating the millpond executable")?,
         folder: scratch.0.join("cluster"),
         nodes: 1,
         shards: SHARDS,
@@ -146,7 +145,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     quiet(&cluster).await?;
     let filling = cluster.nodes[0].resident_bytes()?.1;
 
-    clock.phase("starting it anew, with the usual limits")?;
+    clock.phase("restarting the node with default limits")?;
     cluster.set_settings("")?;
     let node = &mut cluster.nodes[0];
     node.terminate(READY_WITHIN).await?;
@@ -169,7 +168,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// Writes until every stream has records and there are as many segments.
+/// Writes until every stream has records and the node has `wanted` segments.
 async fn fill(records: &mut Records, wanted: u64, cluster: &LocalCluster, client: &Client, clock: Clock) -> Result<()> {
     let bar = ProgressBar::new(wanted);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} segments, {elapsed}").expect("a valid template");
@@ -178,7 +177,7 @@ async fn fill(records: &mut Records, wanted: u64, cluster: &LocalCluster, client
         clock.check()?;
         let pushes: Vec<Push> = (0..PUSHES_PER_LOOK).map(|_| records.push(FILL_PUSH_BYTES)).collect();
         let loading = ingest::load(cluster, client, ProgressBar::hidden(), pushes.into_iter(), WRITERS);
-        timeout_at(clock.until, loading).await.context("filling took too long")??;
+        timeout_at(clock.until, loading).await.context("filling timed out")??;
         bar.set_position(Held::by(client, &cluster.nodes[0].url).await?.segments as u64);
     }
     bar.finish_and_clear();
@@ -211,7 +210,7 @@ async fn push(
     let until = records.line_bytes + bytes;
     let pushes = std::iter::from_fn(|| (records.line_bytes < until).then(|| records.push(PUSH_BYTES)));
     let loading = ingest::load(cluster, client, ingest::bar(bytes), pushes, WRITERS);
-    let loaded = timeout_at(clock.until, loading).await.context("pushing took too long")??;
+    let loaded = timeout_at(clock.until, loading).await.context("pushing timed out")??;
     let rate = loaded.line_bytes as f64 / 1e6 / loaded.took.as_secs_f64();
     report.figure("pushes to all streams", rate, "MB/s of raw lines");
     let mut latencies = loaded.latencies;
@@ -225,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_records_are_of_the_day_that_is_asked_for() {
+    fn all_records_are_within_the_queried_day() {
         let records = Records { streams: 9, start: 0, sent: 0, line_bytes: 0 };
         let day = SPAN.unsigned_abs() / APART;
         assert_eq!((records.time(0), records.time(day)), (1, 1));

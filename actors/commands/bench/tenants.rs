@@ -1,4 +1,4 @@
-//! One tenant that sends ten times what it may, beside others that do nothing wrong: how long their pushes take, with it and without.
+//! Measures the push latency of well-behaved tenants with and without a noisy tenant that sends ten times its rate limit.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,33 +15,33 @@ use super::requests::body;
 use super::wire::Wire;
 use super::{ATTEMPT, Common, Report, Scratch, quantile, start};
 
-/// How often a tenant sends that does nothing wrong.
+/// Interval between a well-behaved tenant's requests.
 const EVERY: Duration = Duration::from_millis(50);
-/// Records in each of its requests, and in those of the one that sends too much.
+/// Records per request, for well-behaved tenants and for the noisy tenant.
 const RECORDS: (usize, usize) = (20, 500);
-/// How much more than its rate that one sends.
+/// The multiple of its rate limit that the noisy tenant sends.
 const TIMES: u64 = 10;
-/// Bytes of a record that a rate counts, about.
+/// Approximate bytes that one record counts against the rate limit.
 const RECORD_BYTES: u64 = 45;
-/// How much longer the others may wait for it.
+/// Target for the other tenants' latency, as a multiple of that without the noisy tenant.
 const SLOWER_AT_MOST: f64 = 2.0;
 const GREEDY: &str = "greedy";
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: u64,
-    /// Tenants that send little, each twenty requests a second
+    /// Number of well-behaved tenants, each sending twenty requests per second
     #[arg(long, default_value_t = 16)]
     tenants: usize,
-    /// What the one that sends ten times as much may send in a second
+    /// Rate limit of the noisy tenant, in bytes per second; it sends ten times this
     #[arg(long, value_name = "BYTES", default_value = "500kB", value_parser = super::super::bytes_argument)]
     rate: u64,
-    /// How long each part takes: the others alone, and all
+    /// Duration of each phase: without and with the noisy tenant
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How often both parts are measured, in turn
+    /// Number of times to alternate the two phases
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let urls = cluster.urls();
     limit(&client, &urls[0], *rate).await?;
     let address =
-        |url: &String| url.trim_start_matches("http://").parse::<SocketAddr>().context("an address of a node");
+        |url: &String| url.trim_start_matches("http://").parse::<SocketAddr>().context("parsing a node address");
     let nodes: Vec<SocketAddr> = urls.iter().map(address).collect::<Result<_>>()?;
 
     let length = Duration::from_secs(*seconds);
@@ -71,7 +71,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         alone.add(others(&nodes, *tenants, length).await?);
         let sending = tokio::spawn(too_much(nodes.clone(), *rate, length));
         beside.add(others(&nodes, *tenants, length).await?);
-        greedy.add(sending.await.context("the one that sends too much")??);
+        greedy.add(sending.await.context("the noisy tenant's task failed")??);
     }
     alone.took.sort_unstable();
     beside.took.sort_unstable();
@@ -99,10 +99,10 @@ async fn limit(client: &Client, url: &str, rate: u64) -> Result<()> {
     Ok(())
 }
 
-/// What some senders came to.
+/// The combined results of a group of senders.
 #[derive(Default)]
 struct Sent {
-    /// How long each request took that was stored.
+    /// Latencies of the stored requests.
     took: Vec<Duration>,
     refused: u64,
 }
@@ -114,7 +114,7 @@ impl Sent {
     }
 }
 
-/// Every tenant sends at its pace, to one node after the other.
+/// Runs the well-behaved tenants, spread round-robin across the nodes.
 async fn others(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Result<Sent> {
     let mut senders = JoinSet::new();
     for tenant in 0..tenants {
@@ -124,7 +124,7 @@ async fn others(nodes: &[SocketAddr], tenants: usize, length: Duration) -> Resul
     gathered(senders).await
 }
 
-/// One tenant sends ten times its rate, over a connection to each node.
+/// Runs the noisy tenant, with one connection to each node.
 async fn too_much(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result<Sent> {
     let request = RECORDS.1 as u64 * RECORD_BYTES;
     let a_second = (rate * TIMES) as f64 / request as f64 / nodes.len() as f64;
@@ -139,12 +139,13 @@ async fn too_much(nodes: Vec<SocketAddr>, rate: u64, length: Duration) -> Result
 async fn gathered(mut senders: JoinSet<Result<Sent>>) -> Result<Sent> {
     let mut all = Sent::default();
     while let Some(sent) = senders.join_next().await {
-        all.add(sent.context("a sender")??);
+        all.add(sent.context("sender task failed")??);
     }
     Ok(all)
 }
 
-/// Sends a request at every beat, however the last was answered. The time counts from the beat: who waits for a slow answer is late.
+/// Sends a request on every tick, whatever the previous response was. Latency is measured from the tick, so it includes the wait behind a
+/// slow response.
 async fn paced(
     to: SocketAddr,
     tenant: String,
@@ -160,11 +161,11 @@ async fn paced(
     while began.elapsed() < length {
         let due = beats.tick().await;
         number += 1;
-        let reply = wire.push(&body(sender, number, records)).await.context("a push")?;
+        let reply = wire.push(&body(sender, number, records)).await.context("sending a push")?;
         match reply.status {
             204 => sent.took.push(due.elapsed()),
             429 => sent.refused += 1,
-            status => anyhow::bail!("a push of {tenant} was answered with {status}"),
+            status => anyhow::bail!("a push for {tenant} failed with status {status}"),
         }
     }
     Ok(sent)

@@ -1,4 +1,4 @@
-//! What it costs to know who shows a token, which every request pays where nodes ask for one.
+//! Measures the cost of authenticating a token, which every request pays if authentication is enabled.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -11,18 +11,18 @@ use millpond_actors::secrets;
 use super::Report;
 use crate::commands::now;
 
-/// Microseconds that it may take of a request.
+/// Target time per check, in microseconds.
 const CHECK_AT_MOST: f64 = 5.0;
-/// Checks in one pass, and passes; the quickest counts.
+/// Checks per pass. The fastest of `PASSES` passes counts.
 const CHECKS: usize = 100_000;
 const PASSES: usize = 5;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Tokens that were given out
+    /// Number of issued tokens
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     tokens: u32,
-    /// Print one JSON object
+    /// Print the results as JSON
     #[arg(long)]
     pub(super) json: bool,
 }
@@ -34,7 +34,7 @@ pub(super) fn run(args: &Args) -> Result<Report> {
     let token = |at: usize| Token { name: format!("token-{at}"), grant: grant.clone(), created: now(), expires: None };
     let access: Access = shown.iter().enumerate().map(|(at, secret)| (secrets::hash(secret), token(at))).collect();
     let is_known = |secret: &String| access.identify(&secrets::hash(secret), now()).is_ok();
-    ensure!(shown.iter().all(is_known), "a token is not known that was given out");
+    ensure!(shown.iter().all(is_known), "an issued token was not recognized");
 
     let mut report = Report::new("tokens, 1 core", format!("{} tokens of two roles and one tenant", args.tokens));
     let hashed = quickest(&shown, |secret| {
@@ -48,7 +48,7 @@ pub(super) fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// Microseconds for each.
+/// Returns the microseconds per call in the fastest pass.
 fn quickest(shown: &[String], work: impl Fn(&String)) -> f64 {
     let pass = |_| {
         let began = Instant::now();

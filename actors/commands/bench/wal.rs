@@ -1,5 +1,5 @@
-//! The log of one node, driven as its log-writer drives it, beside plain appends with an fdatasync every 4 MiB. Rounds of
-//! both alternate, because disks drift.
+//! Drives the WAL as the `log-writer` actor does, and compares it with plain appends that fdatasync every 4 MiB. The two alternate, because
+//! disk speed drifts.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -19,21 +19,20 @@ use millpond_actors::host::disk::FolderDisk;
 use super::super::bytes_argument;
 use super::{Common, Report, Scratch, quantile};
 
-/// Payload bytes of one group.
+/// Payload bytes per group commit.
 const GROUP_BYTES: u64 = 4 << 20;
-/// Shards that share the log.
+/// Number of shards that share the WAL.
 const SHARDS: u32 = 16;
-/// Groups between two rounds of housekeeping, which trims what sealing would have sealed.
+/// Number of groups between maintenance runs, which trim the entries that would have been sealed.
 const GROUPS_PER_TENDING: u64 = 8;
-/// Alternating rounds.
 const ROUNDS: usize = 3;
 
 #[derive(ClapArgs, Debug)]
 pub(super) struct Args {
-    /// Payload bytes of one round
+    /// Payload bytes per round
     #[arg(long, default_value = "1GB", value_parser = bytes_argument)]
     bytes: u64,
-    /// Payload bytes of one entry
+    /// Payload bytes per entry
     #[arg(long, default_value = "64KiB", value_parser = bytes_argument)]
     entry: u64,
     #[command(flatten)]
@@ -49,14 +48,14 @@ struct Round {
 
 pub(super) fn run(args: &Args) -> Result<Report> {
     if args.common.input.is_some() {
-        bail!("the log does not look into its entries: leave --input out");
+        bail!("this benchmark writes random bytes: omit --input");
     }
     if args.entry == 0 || args.entry > GROUP_BYTES {
-        bail!("--entry must be from 1 byte to {GROUP_BYTES}");
+        bail!("--entry must be between 1 and {GROUP_BYTES} bytes");
     }
     let scratch = Scratch::make(&args.common)?;
     let mut draw = Generator::new(1);
-    let size = usize::try_from(args.entry).expect("at most a group");
+    let size = usize::try_from(args.entry).expect("an entry is no larger than a group");
     let payload: Bytes = (0..size.div_ceil(8)).flat_map(|_| draw.draw().to_le_bytes()).take(size).collect();
     let (mut plain, mut logged) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
@@ -81,7 +80,7 @@ pub(super) fn run(args: &Args) -> Result<Report> {
     Ok(report)
 }
 
-/// The same bytes at the end of one growing file.
+/// Baseline: appends the same bytes to one growing file.
 fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<Round> {
     let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
     let mut round = Round { took: Duration::ZERO, payload: 0, written: 0, syncs: 0 };
@@ -102,7 +101,7 @@ fn append(path: &Path, args: &Args, payload: &[u8]) -> Result<Round> {
     Ok(round)
 }
 
-/// The same bytes through the log; what is behind by a tending is trimmed, as sealing would.
+/// Writes the same bytes through the WAL. Trims entries older than one maintenance interval, as sealing would.
 fn log(folder: &Path, args: &Args, payload: &Bytes, seed: u64) -> Result<Round> {
     let disk = Arc::new(FolderDisk::open(folder)?);
     let (mut wal, _) = Wal::open(disk, WalOptions::default(), seed)?;
@@ -147,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_run_writes_little_more_than_its_payload() {
+    fn write_amplification_is_close_to_one() {
         let folder = tempfile::tempdir().unwrap();
         let common = Common { json: false, folder: None, input: None };
         let args = Args { bytes: 200 << 20, entry: 64 << 10, common };

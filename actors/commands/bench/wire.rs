@@ -1,5 +1,5 @@
-//! The least client that can push: one connection, requests written as they stand, answers read to their end. On two cores a whole
-//! HTTP client would take more of them than the node that is measured.
+//! A minimal HTTP client: one connection, preformatted requests, and responses read to the end. On two cores, a full HTTP client would use
+//! more CPU than the node being measured.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,23 +9,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-/// The longest head of an answer.
+/// Maximum size of the response headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// One connection.
+/// A single HTTP connection.
 pub(super) struct Wire {
     stream: TcpStream,
-    /// The header that says whose records are pushed; empty: nobody's in particular.
+    /// The preformatted tenant header, or empty for none.
     tenant: String,
     read: Vec<u8>,
     request: Vec<u8>,
 }
 
-/// What one request came to.
+/// The status and latency of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reply {
     pub(super) status: u16,
-    /// Whether it says when to come again.
+    /// Whether the response has a `Retry-After` header.
     pub(super) retry_after: bool,
     pub(super) took: Duration,
 }
@@ -38,12 +38,12 @@ impl Wire {
         Ok(Self { stream, tenant: String::new(), read, request })
     }
 
-    /// The same connection for the records of a tenant.
+    /// Sets the tenant for later pushes.
     pub(super) fn of(self, tenant: &str) -> Self {
         Self { tenant: format!("x-scope-orgid: {tenant}\r\n"), ..self }
     }
 
-    /// Pushes a body of JSON.
+    /// Pushes a JSON body.
     pub(super) async fn push(&mut self, body: &str) -> io::Result<Reply> {
         self.request.clear();
         let head = "POST /loki/api/v1/push HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n";
@@ -53,7 +53,6 @@ impl Wire {
         self.exchange().await
     }
 
-    /// Asks for a path.
     pub(super) async fn get(&mut self, path: &str) -> io::Result<Reply> {
         self.request.clear();
         self.request.extend_from_slice(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes());
@@ -84,7 +83,7 @@ impl Wire {
     }
 }
 
-/// What an answer's head says, as far as it matters here. Answers without a length have no body.
+/// The parts of the response headers that the benchmarks need. A response without `Content-Length` is taken to have no body.
 #[derive(Debug, PartialEq, Eq)]
 struct Head {
     status: u16,
@@ -107,11 +106,11 @@ impl Head {
     }
 }
 
-/// Answers every request at once and does nothing with it: what the machine's loopback and the clients allow.
+/// A no-op server that responds to every request at once. Measures the limit of the clients and the loopback interface.
 pub(super) async fn answer_all(listener: TcpListener) {
     while let Ok((mut stream, _)) = listener.accept().await {
         tokio::spawn(async move {
-            // Both ends are this process: what fails here shows at the other.
+            // Ignore errors: the client is in this process and reports them.
             let _ = stream.set_nodelay(true);
             let mut read = vec![0; 4 << 10];
             while stream.read(&mut read).await.is_ok_and(|bytes| bytes > 0) {
@@ -128,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_once_it_is_whole() {
+    fn response_headers_are_parsed_once_complete() {
         let answer = b"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\ncontent-length: 5\r\n\r\nwait\n";
         let head = Head { status: 503, end: answer.len() - 5, body: 5, retry_after: true };
         assert_eq!(Head::of(answer), Some(head));
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_go_one_after_the_other_over_one_connection() {
+    async fn sequential_requests_reuse_one_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let answering = tokio::spawn(answer_all(listener));

@@ -1,4 +1,4 @@
-//! `authority.pem`: the certificates of one or more authorities, and their revocation lists. An edit keeps the rest of the text.
+//! The CA bundle `authority.pem`: one or more CA certificates and their revocation lists. Edits preserve the rest of the text.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ enum Content {
     Other,
 }
 
-/// The content of the file.
+/// The parsed contents of `authority.pem`.
 #[derive(Debug, Default)]
 pub(super) struct Authorities(Vec<Block>);
 
@@ -33,7 +33,7 @@ impl fmt::Display for Authorities {
     }
 }
 
-/// Whether an authority signed a certificate. Names are not enough: two authorities may share one.
+/// Returns true if the CA signed the certificate. Checks the signature, because two CAs can have the same name.
 pub(super) fn has_signed(authority: &[u8], certificate: &[u8]) -> bool {
     let (Ok((_, authority)), Ok((_, certificate))) =
         (parse_x509_certificate(authority), parse_x509_certificate(certificate))
@@ -46,9 +46,9 @@ pub(super) fn has_signed(authority: &[u8], certificate: &[u8]) -> bool {
 impl Block {
     fn parse(text: String) -> Result<Self> {
         let content = if text.contains("-----BEGIN CERTIFICATE-----") {
-            Content::Authority(CertificateDer::from_pem_slice(text.as_bytes()).context("a certificate is damaged")?)
+            Content::Authority(CertificateDer::from_pem_slice(text.as_bytes()).context("invalid certificate")?)
         } else if text.contains("-----BEGIN X509 CRL-----") {
-            let damaged = "a revocation list is damaged";
+            let damaged = "invalid revocation list";
             let der = CertificateRevocationListDer::from_pem_slice(text.as_bytes()).context(damaged)?;
             let list = RevocationList::parse(&der).context(damaged)?;
             Content::List(der, list)
@@ -58,7 +58,7 @@ impl Block {
         Ok(Self { text, content })
     }
 
-    /// The revocation list in this block, if that authority signed it.
+    /// Returns this block's revocation list if the given CA signed it.
     fn list_of(&self, authority: &[u8]) -> Option<&RevocationList> {
         let Content::List(der, list) = &self.content else { return None };
         let ((_, signed), (_, authority)) = (parse_x509_crl(der).ok()?, parse_x509_certificate(authority).ok()?);
@@ -67,7 +67,7 @@ impl Block {
 }
 
 impl Authorities {
-    /// Adds the blocks of a text at the end.
+    /// Parses PEM text and appends its blocks.
     pub(super) fn append(&mut self, text: &str) -> Result<()> {
         let mut block = String::new();
         for line in text.split_inclusive('\n') {
@@ -90,7 +90,7 @@ impl Authorities {
         self.0.iter().filter_map(|block| if let Content::List(_, list) = &block.content { Some(list) } else { None })
     }
 
-    /// The authority that a private key belongs to.
+    /// Returns the CA certificate that matches a private key.
     pub(super) fn of_key(&self, key: &KeyPair) -> Option<&CertificateDer<'static>> {
         self.certificates().find(|der| {
             parse_x509_certificate(der)
@@ -98,12 +98,12 @@ impl Authorities {
         })
     }
 
-    /// When a certificate was revoked, in seconds since the Unix epoch.
+    /// Returns the revocation time of a certificate, in seconds since the Unix epoch.
     pub(super) fn revoked_at(&self, certificate: &[u8]) -> Option<i64> {
         self.lists().find_map(|list| list.revoked_at(certificate))
     }
 
-    /// Removes the revocation lists of an authority, and returns their entries.
+    /// Removes a CA's revocation lists and returns their entries.
     pub(super) fn take_revoked(&mut self, authority: &[u8]) -> Vec<(Vec<u8>, i64)> {
         let lists = self.0.iter().filter_map(|block| block.list_of(authority));
         let entries = lists.flat_map(|list| list.serials.clone()).collect();
@@ -111,7 +111,7 @@ impl Authorities {
         entries
     }
 
-    /// Removes an authority with its revocation lists: nothing that it signed is accepted any more.
+    /// Removes a CA and its revocation lists. Certificates that it signed are no longer accepted.
     pub(super) fn remove(&mut self, authority: &[u8]) {
         self.take_revoked(authority);
         self.0.retain(|block| !matches!(&block.content, Content::Authority(der) if **der == *authority));

@@ -1,4 +1,4 @@
-//! The files of a new cluster whose nodes speak TLS.
+//! Writes the configuration files of a new TLS cluster.
 
 use std::fmt::Write as _;
 
@@ -10,15 +10,14 @@ use super::Place;
 use super::folder::Written;
 
 const MODE: u32 = 0o644;
-/// Nodes of a cluster on one machine.
+/// Number of nodes in a single-host cluster.
 const NODES: usize = 3;
 
-/// The name of a node's file.
 pub(super) fn node_file(node: NodeId) -> String {
     format!("node-{node}.toml")
 }
 
-/// The table of a node's file that says how it speaks TLS.
+/// Returns the `[tls]` table for a node file.
 pub(super) fn tls_table(node: NodeId, mode: &str) -> String {
     let said = if mode == "only" {
         String::new()
@@ -30,7 +29,7 @@ pub(super) fn tls_table(node: NodeId, mode: &str) -> String {
     )
 }
 
-/// Where the nodes of a new cluster are: addresses for peers and for clients.
+/// Returns the peer and HTTP address of each node in a new cluster.
 fn addresses(hosts: &[String]) -> Result<Vec<[HostPort; 2]>> {
     let at = |host: &str, port: usize| HostPort::try_from(format!("{host}:{port}")).map_err(anyhow::Error::msg);
     let both = |host: &str, number: usize| Ok([at(host, 4_100 + number)?, at(host, 3_100 + number)?]);
@@ -40,17 +39,17 @@ fn addresses(hosts: &[String]) -> Result<Vec<[HostPort; 2]>> {
     hosts.iter().map(|host| both(host, 0)).collect()
 }
 
-/// Writes the cluster file and a file for each node. None is there.
+/// Writes the cluster file and the node files. Fails if a node file already exists.
 pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<Written>> {
     let name = Name::try_from(name.to_owned()).map_err(anyhow::Error::msg)?;
     let (addresses, folder) = (addresses(hosts)?, place.folder());
-    let mut cluster = format!("# The same on every node.\nname = \"{name}\"\n");
+    let mut cluster = format!("# Must be identical on every node.\nname = \"{name}\"\n");
     let mut written = Vec::new();
     for (node, [peer, http]) in (1..).map(NodeId).zip(&addresses) {
         let file = folder.join(node_file(node));
         ensure!(
             !file.exists(),
-            "{} is there, and {} is not: move it away first",
+            "{} exists but {} does not: move the node file away first",
             file.display(),
             place.cluster.display()
         );
@@ -65,18 +64,18 @@ pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<W
             let _ = writeln!(text, "data = \"millpond-data/node-{node}\"");
         } else {
             text.push_str(
-                "# Of every address that this machine has.\nhttp = \"0.0.0.0:3100\"\npeer = \"0.0.0.0:4100\"\n",
+                "# Listen on all interfaces.\nhttp = \"0.0.0.0:3100\"\npeer = \"0.0.0.0:4100\"\n",
             );
         }
         let _ = write!(
             text,
-            "# Who asks must show a token or a certificate.\nauthentication = true\n\n{}",
+            "# Require a token or a client certificate.\nauthentication = true\n\n{}",
             tls_table(node, "only")
         );
         super::folder::write(&file, &text, MODE)?;
         written.push(Written { file, what: format!("node {node}") });
     }
     super::folder::write(&place.cluster, &cluster, MODE)?;
-    written.insert(0, Written { file: place.cluster.clone(), what: "the cluster, the same on every node".to_owned() });
+    written.insert(0, Written { file: place.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
     Ok(written)
 }

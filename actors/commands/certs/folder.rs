@@ -1,10 +1,10 @@
 //! The directory of certificates and keys.
 //!
 //! ```text
-//! authority.pem, authority.key    the trusted authorities with their revocation lists; the key of the one that signs
-//! NAME.pem, NAME.key              of a node or a role
-//! replaced/NAME-TAG.pem           an earlier certificate, kept so that it can be revoked
-//! replaced/authority-TAG.key      the key of a former authority, from `certs rotate` until `certs retire`
+//! authority.pem, authority.key    the trusted CAs and their revocation lists; the key of the signing CA
+//! NAME.pem, NAME.key              the certificate and key of a node or role
+//! replaced/NAME-TAG.pem           a superseded certificate, kept so that it can be revoked
+//! replaced/authority-TAG.key      the key of an old CA, kept from `certs rotate` until `certs retire`
 //! ```
 
 use std::collections::BTreeMap;
@@ -26,18 +26,17 @@ use crate::commands::now;
 const FOLDER: &str = "tls";
 const REPLACED: &str = "replaced";
 const AUTHORITY: &str = "authority";
-/// Others must not read a key.
+/// Private keys are readable only by their owner.
 const KEY_MODE: u32 = 0o600;
 const CERTIFICATE_MODE: u32 = 0o644;
 
-/// A file that was written, and what is in it.
+/// A written file and its description, for the command's output.
 #[derive(Debug)]
 pub(super) struct Written {
     pub(super) file: PathBuf,
     pub(super) what: String,
 }
 
-/// Where certificates and keys are.
 #[derive(Debug)]
 pub(super) struct Folder(PathBuf);
 
@@ -47,11 +46,11 @@ impl fmt::Display for Folder {
     }
 }
 
-/// Writes a file whole, or leaves the one that was there.
+/// Writes a file atomically.
 pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<()> {
     let new = path.with_extension("new");
     let written = || {
-        // A file that an interrupted run left may have another mode.
+        // A temporary file left by an interrupted run may have different permissions.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;
@@ -66,15 +65,15 @@ fn read(path: &Path) -> Result<String> {
 }
 
 fn read_key(path: &Path) -> Result<KeyPair> {
-    KeyPair::from_pem(&read(path)?).with_context(|| format!("{} holds no private key in PEM", path.display()))
+    KeyPair::from_pem(&read(path)?).with_context(|| format!("{} does not contain a PEM private key", path.display()))
 }
 
 fn read_certificate(path: &Path) -> Result<CertificateDer<'static>> {
     let found = CertificateDer::from_pem_slice(read(path)?.as_bytes()).ok();
-    found.with_context(|| format!("{} holds no certificate in PEM", path.display()))
+    found.with_context(|| format!("{} does not contain a PEM certificate", path.display()))
 }
 
-/// The files of a directory that have this extension, sorted; none if there is no such directory.
+/// Returns the sorted files with the given extension. A missing directory counts as empty.
 fn files_in(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     if !directory.exists() {
         return Ok(Vec::new());
@@ -86,7 +85,7 @@ fn files_in(directory: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// A certificate and its file.
+/// A certificate and its path.
 pub(super) type Stored = (PathBuf, CertificateDer<'static>);
 
 fn certificates_in(directory: &Path) -> Result<Vec<Stored>> {
@@ -95,7 +94,7 @@ fn certificates_in(directory: &Path) -> Result<Vec<Stored>> {
 }
 
 impl Folder {
-    /// That beside a cluster file.
+    /// Returns the `tls` directory under `beside`, the directory of the cluster file.
     pub(super) fn new(beside: &Path) -> Self {
         Self(beside.join(FOLDER))
     }
@@ -105,7 +104,7 @@ impl Folder {
     }
 
     fn put(&self, name: &str, (certificate, key): (String, String), what: &str) -> Result<Written> {
-        fs::create_dir_all(&self.0).with_context(|| format!("cannot make {self}"))?;
+        fs::create_dir_all(&self.0).with_context(|| format!("cannot create {self}"))?;
         let (file, of_key) = self.files(name);
         write(&of_key, &key, KEY_MODE)?;
         write(&file, &certificate, CERTIFICATE_MODE)?;
@@ -115,7 +114,7 @@ impl Folder {
     /// Copies a file that is about to be overwritten into `replaced`.
     fn keep(&self, path: &Path, name: &str, mode: u32) -> Result<PathBuf> {
         let (text, directory) = (read(path)?, self.0.join(REPLACED));
-        fs::create_dir_all(&directory).with_context(|| format!("cannot make {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let kept = directory.join(format!("{name}-{}", issue::tag(text.as_bytes())));
         let kept = kept.with_extension(path.extension().unwrap_or_default());
         write(&kept, &text, mode)?;
@@ -126,7 +125,6 @@ impl Folder {
         self.files(AUTHORITY).0
     }
 
-    /// Whether there is an authority.
     pub(super) fn has_authority(&self) -> bool {
         self.authority_file().exists()
     }
@@ -142,20 +140,20 @@ impl Folder {
         Ok(Written { file: self.authority_file(), what: what.to_owned() })
     }
 
-    /// The authority that `authority.key` belongs to, wherever it stands in `authority.pem`.
+    /// Returns the signing CA: the one in `authority.pem` that matches `authority.key`, at any position.
     fn signer(&self, authorities: &Authorities) -> Result<Signer> {
         let (file, of_key) = self.files(AUTHORITY);
         let key = read_key(&of_key)?;
         let Some(certificate) = authorities.of_key(&key) else {
             let (file, of_key) = (file.display(), of_key.display());
-            bail!("{of_key} belongs to no authority in {file}: add its certificate there, or put the right key back");
+            bail!("{of_key} does not match any CA in {file}: add its certificate to that file, or restore the correct key");
         };
         Signer::new(certificate.clone(), key)
     }
 
-    /// The authorities that a rotation replaced and that are still trusted, each with the file of its key.
+    /// Returns the rotated-out CAs that are still trusted, each with the path of its key.
     pub(super) fn former_signers(&self, authorities: &Authorities) -> Result<Vec<(PathBuf, Signer)>> {
-        // An interrupted rotation leaves a copy of the key that still signs.
+        // An interrupted rotation leaves a copy of the current signing key.
         let current = self.signer(authorities).ok().map(|signer| signer.certificate);
         let mut found = Vec::new();
         for path in files_in(&self.0.join(REPLACED), "key")? {
@@ -167,19 +165,19 @@ impl Folder {
         Ok(found)
     }
 
-    /// Whether a node or a role has a certificate that is not revoked.
+    /// Returns true if the node or role has an unrevoked certificate.
     pub(super) fn has(&self, whose: &Whose) -> Result<bool> {
         let file = self.files(&whose.file).0;
         let Ok(certificate) = read_certificate(&file) else { return Ok(file.exists()) };
         Ok(self.authorities()?.revoked_at(&certificate).is_none())
     }
 
-    /// Makes an authority.
+    /// Creates the CA.
     pub(super) fn found(&self, cluster: &str) -> Result<Written> {
-        self.put(AUTHORITY, issue::authority(cluster)?, "the authority; keep its key away from the nodes")
+        self.put(AUTHORITY, issue::authority(cluster)?, "CA certificate; keep its key off the nodes")
     }
 
-    /// Makes a certificate. An earlier one goes to `replaced`.
+    /// Issues a certificate. An existing one is copied to `replaced`.
     pub(super) fn issue(&self, whose: &Whose, days: u32) -> Result<Written> {
         let issued = self.signer(&self.authorities()?)?.issue(whose, days)?;
         let file = self.files(&whose.file).0;
@@ -189,7 +187,7 @@ impl Folder {
         self.put(&whose.file, issued, &whose.what)
     }
 
-    /// Adds the certificates in these files to the revocation lists of their authorities: all of them, or none.
+    /// Adds the certificates in `files` to the revocation lists of their CAs. Revokes all of them or none.
     pub(super) fn revoke(&self, files: &[PathBuf]) -> Result<Written> {
         let mut authorities = self.authorities()?;
         let former = self.former_signers(&authorities)?.into_iter().map(|(_, signer)| signer);
@@ -198,11 +196,11 @@ impl Folder {
             let (certificate, name) = (read_certificate(file)?, file.display());
             ensure!(
                 authorities.certificates().all(|authority| *authority != certificate),
-                "{name} is an authority: replace it with `millpond certs rotate`"
+                "{name} is a CA certificate: replace it with `millpond certs rotate`"
             );
             let Some(signer) = signers.iter().find(|signer| has_signed(&signer.certificate, &certificate)) else {
                 bail!(
-                    "{name} was not signed with a key in {self}: have its authority revoke it, and append that authority's \
+                    "{name} was not signed by a key in {self}: revoke it with the CA that issued it, and append that CA's \
                      revocation list to {}",
                     self.authority_file().display()
                 );
@@ -211,54 +209,54 @@ impl Folder {
             revoked.extend(authorities.take_revoked(&signer.certificate));
             authorities.append(&signer.revocation_list(revoked)?)?;
         }
-        self.publish(&authorities, "with the revocation list; it takes effect on each node that gets this file")
+        self.publish(&authorities, "revocation list updated; copy this file to every node for it to take effect")
     }
 
-    /// Adds a new authority, which signs from now on. The former one stays trusted.
+    /// Adds a new signing CA. The old CA stays trusted.
     pub(super) fn rotate(&self, cluster: &str) -> Result<Vec<Written>> {
         let (mut authorities, of_key) = (self.authorities()?, self.files(AUTHORITY).1);
-        // Without its key the former authority could not be told from an outside one, and would never be retired.
+        // Without its key, the old CA would look like an external one and would never be retired.
         self.signer(&authorities)?;
         let kept = self.keep(&of_key, AUTHORITY, KEY_MODE)?;
         let (certificate, key) = issue::authority(cluster)?;
         authorities.append(&certificate)?;
-        // In this order `authority.key` belongs to a trusted authority at every moment.
-        let published = self.publish(&authorities, "the former authority and the new one")?;
+        // Publish before replacing the key, so that `authority.key` always matches a trusted CA.
+        let published = self.publish(&authorities, "old and new CA certificates")?;
         write(&of_key, &key, KEY_MODE)?;
-        let new = Written { file: of_key, what: "the key of the new authority".to_owned() };
-        Ok(vec![published, new, Written { file: kept, what: "the key of the former one".to_owned() }])
+        let new = Written { file: of_key, what: "key of the new CA".to_owned() };
+        Ok(vec![published, new, Written { file: kept, what: "key of the old CA".to_owned() }])
     }
 
-    /// Removes the authorities that rotations replaced. Refuses while one of `holders` has a certificate of them.
+    /// Removes the rotated-out CAs. Fails if any of `holders` still has a certificate signed by one of them.
     pub(super) fn retire(&self, holders: &[Whose]) -> Result<Written> {
         let mut authorities = self.authorities()?;
         let former = self.former_signers(&authorities)?;
-        ensure!(!former.is_empty(), "{self} has no former authority: `millpond certs rotate` begins a rotation");
+        ensure!(!former.is_empty(), "{self} has no old CA to retire: start a rotation with `millpond certs rotate`");
         for whose in holders {
             let file = self.files(&whose.file).0;
             let certificate = read_certificate(&file)?;
             ensure!(
                 !former.iter().any(|(_, signer)| has_signed(&signer.certificate, &certificate)),
-                "{} is still signed by the former authority: run `millpond certs renew` and copy its files first",
+                "{} is still signed by the old CA: run `millpond certs renew` and distribute the new files first",
                 file.display()
             );
         }
         former.iter().for_each(|(_, signer)| authorities.remove(&signer.certificate));
-        let published = self.publish(&authorities, "without the former authority; copy it to every node")?;
+        let published = self.publish(&authorities, "old CA removed; copy this file to every node")?;
         for (key, _) in former {
             fs::remove_file(&key).with_context(|| format!("cannot remove {}", key.display()))?;
         }
         Ok(published)
     }
 
-    /// The certificates of nodes and clients.
+    /// Returns the node and client certificates.
     pub(super) fn certificates(&self) -> Result<Vec<Stored>> {
         let mut found = certificates_in(&self.0)?;
         found.retain(|(path, _)| *path != self.authority_file());
         Ok(found)
     }
 
-    /// The certificates that newer ones replaced.
+    /// Returns the superseded certificates.
     pub(super) fn replaced(&self) -> Result<Vec<Stored>> {
         certificates_in(&self.0.join(REPLACED))
     }

@@ -1,4 +1,4 @@
-//! The content of certificates and revocation lists.
+//! Generates certificates and revocation lists.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -15,23 +15,23 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::parse_x509_certificate;
 
 const DAY: u64 = 86_400;
-/// Whoever trusts the authority would have to be told of another.
+/// CA lifetime. Long, because a new CA has to be distributed to everyone who trusts the old one.
 const AUTHORITY_DAYS: u64 = 3_650;
-/// Clocks differ.
+/// Seconds by which validity is backdated, to allow for clock skew.
 const EARLIER: u64 = 3_600;
 
-/// Whose certificate it is.
+/// The subject of a certificate: a node or a client role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Whose {
-    /// What its files are called.
+    /// The file name, without extension.
     pub(super) file: String,
-    /// What others are told.
+    /// A description for the command's output.
     pub(super) what: String,
     names: Vec<String>,
 }
 
 impl Whose {
-    /// Of a node: its own name, and those under which clients reach it.
+    /// Returns a node's subject, with its identity name and the host names that clients use.
     pub(super) fn node(cluster: &ClusterSettings, node: &Member) -> Self {
         let own = node_name(cluster.name.as_str(), node.id);
         let known = [node.http.host(), node.peer.host()].into_iter().flatten().map(|host| match host {
@@ -50,9 +50,9 @@ impl Whose {
         Self { file: format!("node-{}", node.id), what: format!("certificate and key of node {}", node.id), names }
     }
 
-    /// Of clients of a role.
+    /// Returns the subject for clients with a role.
     pub(super) fn client(cluster: &str, role: &str) -> Self {
-        let what = format!("certificate and key of clients: role {role}");
+        let what = format!("client certificate and key for role {role}");
         Self { file: role.to_owned(), what, names: vec![role_name(cluster, role)] }
     }
 }
@@ -64,7 +64,7 @@ fn lasting(params: &mut CertificateParams, days: u64) {
     params.not_after = epoch + now + Duration::from_secs(days * DAY);
 }
 
-/// The certificate and the key of a new authority, in PEM.
+/// Generates a CA. Returns its certificate and key in PEM.
 pub(super) fn authority(cluster: &str) -> Result<(String, String)> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, format!("authority of the Millpond cluster {cluster}"));
@@ -72,7 +72,7 @@ pub(super) fn authority(cluster: &str) -> Result<(String, String)> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     lasting(&mut params, AUTHORITY_DAYS);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // Many TLS libraries find an issuer by name, so the old and the new authority of a rotation must not share one.
+    // Many TLS libraries look up an issuer by name, so the old and new CA of a rotation need different names.
     params.distinguished_name.push(DnType::OrganizationalUnitName, tag(key.public_key_raw()));
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }
@@ -81,17 +81,17 @@ pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A short name for a key or a certificate.
+/// Returns a short hash that identifies a key or certificate.
 pub(super) fn tag(bytes: &[u8]) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(bytes))
 }
 
-/// The serial number of a certificate, as a revocation list has it.
+/// Returns a certificate's serial number in the form used by revocation lists.
 pub(super) fn serial(certificate: &[u8]) -> Result<Vec<u8>> {
     Ok(parse_x509_certificate(certificate)?.1.serial.to_bytes_be())
 }
 
-/// An authority whose private key is at hand.
+/// A CA with its private key.
 #[derive(Debug)]
 pub(super) struct Signer {
     pub(super) certificate: CertificateDer<'static>,
@@ -103,7 +103,7 @@ impl Signer {
         Ok(Self { issuer: Issuer::from_ca_cert_der(&certificate, key)?, certificate })
     }
 
-    /// A new certificate and its key, in PEM.
+    /// Issues a certificate. Returns it and its key in PEM.
     pub(super) fn issue(&self, whose: &Whose, days: u32) -> Result<(String, String)> {
         let mut params = CertificateParams::new(whose.names.clone())?;
         params.distinguished_name.push(DnType::CommonName, whose.names.first().map_or("", String::as_str));
@@ -115,7 +115,7 @@ impl Signer {
         Ok((params.signed_by(&key, &self.issuer)?.pem(), key.serialize_pem()))
     }
 
-    /// A revocation list in PEM, of serial numbers and the times of their revocation in seconds since the Unix epoch.
+    /// Signs a revocation list in PEM. `revoked` maps serial numbers to revocation times, in seconds since the Unix epoch.
     pub(super) fn revocation_list(&self, revoked: BTreeMap<Vec<u8>, i64>) -> Result<String> {
         let (epoch, now) = (date_time_ymd(1970, 1, 1), SystemTime::now().duration_since(UNIX_EPOCH)?);
         let entry = |(serial, at): (Vec<u8>, i64)| RevokedCertParams {
@@ -124,7 +124,7 @@ impl Signer {
             reason_code: None,
             invalidity_date: None,
         };
-        // The list must name the authority's key as its certificates do.
+        // The list must use the same key identifier as the CA's certificates.
         let (_, authority) = parse_x509_certificate(&self.certificate)?;
         let key = authority.extensions().iter().find_map(|extension| {
             let ParsedExtension::SubjectKeyIdentifier(key) = extension.parsed_extension() else { return None };
@@ -132,7 +132,7 @@ impl Signer {
         });
         let params = CertificateRevocationListParams {
             this_update: epoch + now.saturating_sub(Duration::from_secs(EARLIER)),
-            // No schedule reissues the list, so it lasts as long as an authority.
+            // The list is not reissued on a schedule, so it is valid for as long as a CA.
             next_update: epoch + now + Duration::from_secs(AUTHORITY_DAYS * DAY),
             crl_number: u64::try_from(now.as_millis())?.into(),
             issuing_distribution_point: None,

@@ -1,4 +1,4 @@
-//! `millpond certs list`: the certificates in the directory, and whether nodes accept them.
+//! `millpond certs list`: lists the certificates in the directory and whether nodes accept them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +23,7 @@ fn row(file: &Path, certificate: &[u8], state: String) -> Vec<String> {
     vec![file.display().to_string(), name, time(shown::expires(certificate).unwrap_or_default()), state]
 }
 
-/// Why nodes refuse a certificate, revocation apart.
+/// Returns the reason, other than revocation, that nodes would reject a certificate.
 fn flaw(authorities: &Authorities, certificate: &[u8]) -> Option<&'static str> {
     if shown::expires(certificate).is_none_or(|expires| expires < now() / SECOND) {
         return Some("expired");
@@ -31,7 +31,7 @@ fn flaw(authorities: &Authorities, certificate: &[u8]) -> Option<&'static str> {
     (!authorities.certificates().any(|authority| has_signed(authority, certificate))).then_some("other authority")
 }
 
-/// The table, with its heading.
+/// Returns the table rows, including the header.
 pub(super) fn rows(folder: &Folder) -> Result<Vec<Vec<String>>> {
     let (authorities, file) = (folder.authorities()?, folder.authority_file());
     let mut rows = vec![["FILE", "NAME", "EXPIRES", "STATE"].map(str::to_owned).to_vec()];
@@ -40,7 +40,7 @@ pub(super) fn rows(folder: &Folder) -> Result<Vec<Vec<String>>> {
         let is_former = retiring.iter().any(|(_, signer)| signer.certificate == *authority);
         rows.push(row(&file, authority, if is_former { "former authority" } else { "authority" }.to_owned()));
     }
-    // A replaced certificate matters only while it could still be used.
+    // List a superseded certificate only while it could still be used.
     let replaced = folder.replaced()?.into_iter().filter(|(_, certificate)| flaw(&authorities, certificate).is_none());
     let mut listed = BTreeSet::new();
     for (path, certificate) in folder.certificates()?.into_iter().chain(replaced) {

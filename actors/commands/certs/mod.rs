@@ -1,4 +1,4 @@
-//! `millpond certs`: an authority of a cluster's own, and certificates for its nodes and for clients.
+//! `millpond certs`: manages a cluster's private CA and the certificates of its nodes and clients.
 
 mod authorities;
 mod cluster;
@@ -18,22 +18,22 @@ use super::admin::table;
 use folder::{Folder, Written};
 use issue::Whose;
 
-/// The file that all nodes have a copy of.
+/// The configuration file shared by all nodes.
 const CLUSTER_FILE: &str = "cluster.toml";
 
-/// Make, renew and revoke the certificates of a cluster: its authority, nodes and clients
+/// Create, renew and revoke the cluster's CA, node and client certificates
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"From an empty folder to three nodes that speak TLS:
+#[command(after_help = r#"To start three nodes with TLS from an empty directory:
   millpond certs create
-  millpond serve --config node-1.toml              and likewise node-2.toml and node-3.toml
+  millpond serve --config node-1.toml     repeat for node-2.toml and node-3.toml
 
-Then, in the same folder:
+Then, in the same directory:
   export MILLPOND_URL=https://127.0.0.1:3101 MILLPOND_AUTHORITY=tls/authority.pem
   export MILLPOND_CERTIFICATE=tls/admin.pem MILLPOND_KEY=tls/admin.key
   millpond status
   millpond token create shipper --role write
 
-Exit codes: 0 done, 1 not done."#)]
+Exit codes: 0 success, 1 failure."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
@@ -52,27 +52,29 @@ enum Command {
 
 #[derive(ClapArgs, Debug)]
 struct Place {
-    /// The cluster file; certificates go to the folder `tls` beside it
+    /// Cluster file; certificates are kept in the `tls` directory next to it
     #[arg(long, value_name = "FILE", default_value = CLUSTER_FILE)]
     cluster: PathBuf,
 }
 
-/// Make an authority, a certificate for each node of the cluster file, and one for an admin
+/// Create a CA, a certificate for each node in the cluster file, and an admin certificate
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond certs create                                    three nodes on this machine
+  millpond certs create                   three nodes on this host
   millpond certs create --hosts a.example,b.example,c.example
   millpond certs create --cluster /etc/millpond/cluster.toml
 
-Where there is no cluster file, one is written, and a file for each node. What is there already stays as it is: run it again after
-a node was added to the cluster file. `authority.key` makes certificates for anybody: keep it away from the nodes."#)]
+If the cluster file does not exist, it is created along with a file for each node. Existing files are kept, so run the command
+again after adding a node to the cluster file.
+
+Anyone with `authority.key` can issue certificates for any node or role. Do not copy it to the nodes."#)]
 struct Create {
     #[command(flatten)]
     place: Place,
-    /// Name of a cluster that is written anew
+    /// Cluster name, if a new cluster file is written
     #[arg(long, value_name = "NAME", default_value = "logs")]
     name: String,
-    /// Machines of its nodes, one each
+    /// Hosts of a new cluster, one per node
     #[arg(long, value_name = "HOST,HOST,...", value_delimiter = ',')]
     hosts: Vec<String>,
     #[command(flatten)]
@@ -81,18 +83,21 @@ struct Create {
 
 #[derive(ClapArgs, Clone, Copy, Debug)]
 struct Life {
-    /// How many days certificates are good for
+    /// Validity period of the certificates, in days
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
 }
 
-/// Make a certificate for clients of a role
+/// Create a client certificate for a role
 #[derive(ClapArgs, Debug)]
 #[command(
-    after_help = "Example:\n  millpond certs client read\n\nWho shows it has that role, in all tenants. For less give out a token."
+    after_help = r#"Example:
+  millpond certs client read
+
+The certificate grants the role for all tenants. For narrower access, create a token instead."#
 )]
 struct Client {
-    /// What they may do
+    /// Role that the certificate grants
     #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]
     role: String,
     #[command(flatten)]
@@ -101,13 +106,13 @@ struct Client {
     life: Life,
 }
 
-/// Make new certificates in the place of all that the authority has made
+/// Reissue all node and client certificates
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Example:
   millpond certs renew && scp tls/node-1.* a.example:/etc/millpond/tls/
 
-Nodes read them within seconds, and need no restart. A revoked certificate is not renewed. The earlier certificates stay valid until
-they expire, and are kept in tls/replaced so that they can be revoked."#)]
+Nodes load the new certificates within seconds, without a restart. Revoked certificates are not renewed. The old certificates
+stay valid until they expire, and are kept in tls/replaced so that you can revoke them."#)]
 struct Renew {
     #[command(flatten)]
     place: Place,
@@ -115,47 +120,47 @@ struct Renew {
     life: Life,
 }
 
-/// Revoke certificates: nodes refuse them, and close their connections
+/// Revoke certificates, so that nodes reject them and close their connections
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Example:
   millpond certs revoke tls/write.pem && scp tls/authority.pem a.example:/etc/millpond/tls/
 
-It adds a revocation list (CRL) to tls/authority.pem. Copy that file to every node: each reads it within seconds. For a certificate of
-another authority, append that authority's CRL to the file instead."#)]
+Adds a certificate revocation list (CRL) to tls/authority.pem. Copy that file to every node; they load it within seconds. To
+revoke a certificate from another CA, append that CA's CRL to the file instead."#)]
 struct Revoke {
-    /// The certificates, in PEM
+    /// Certificate files to revoke, in PEM format
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     #[command(flatten)]
     place: Place,
 }
 
-/// Begin to replace the authority: add a new one, which signs from now on
+/// Start a CA rotation: add a new CA, which signs all new certificates
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"The steps of a rotation:
+#[command(after_help = r#"Steps to rotate the CA:
   millpond certs rotate      then copy tls/authority.pem to every node and client
-  millpond certs renew       then copy the new certificates and keys
+  millpond certs renew       then distribute the new certificates and keys
   millpond certs retire      then copy tls/authority.pem again
 
-Both authorities are trusted until the last step."#)]
+Both CAs are trusted until the last step."#)]
 struct Rotate {
     #[command(flatten)]
     place: Place,
 }
 
-/// Finish a rotation: remove the former authority
+/// Finish a CA rotation: remove the old CA
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Example:
   millpond certs retire && scp tls/authority.pem a.example:/etc/millpond/tls/
 
-Nodes then refuse every certificate of the former authority, and close the connections that use one. Authorities that you added to
-tls/authority.pem yourself stay."#)]
+Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
+tls/authority.pem yourself are kept."#)]
 struct Retire {
     #[command(flatten)]
     place: Place,
 }
 
-/// Show the certificates in the directory: whose they are, when they expire, and which are revoked
+/// List the certificates with their holders, expiry dates and revocation status
 #[derive(ClapArgs, Debug)]
 #[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
 struct List {
@@ -174,10 +179,10 @@ impl Place {
         Ok(ClusterFile::parse(&text, &name)?.resolve(&name)?)
     }
 
-    /// The folder of certificates, with an authority in it.
+    /// Returns the certificate directory. Fails if it has no CA.
     fn opened(&self) -> Result<Folder> {
         let folder = Folder::new(&self.folder());
-        ensure!(folder.has_authority(), "there is no authority in {folder}: run `millpond certs create` first");
+        ensure!(folder.has_authority(), "no CA found in {folder}: run `millpond certs create` first");
         Ok(folder)
     }
 }
@@ -205,7 +210,7 @@ fn create(args: &Create) -> Result<()> {
     if !args.place.cluster.exists() {
         written.extend(cluster::write(&args.place, &args.name, &args.hosts)?);
     } else if !args.hosts.is_empty() {
-        bail!("{} is there already: it says which nodes there are, not --hosts", args.place.cluster.display());
+        bail!("{} already exists and defines the nodes: omit --hosts", args.place.cluster.display());
     }
     let settings = args.place.read()?;
     let (folder, days) = (Folder::new(&args.place.folder()), args.life.days);
@@ -220,7 +225,7 @@ fn create(args: &Create) -> Result<()> {
     }
     if written.is_empty() {
         return Ok(say!(
-            "every node of {} has its certificate; `millpond certs renew` makes new ones",
+            "every node in {} already has a certificate; to reissue them, run `millpond certs renew`",
             args.place.cluster.display()
         )?);
     }
@@ -229,7 +234,7 @@ fn create(args: &Create) -> Result<()> {
         let file = args.place.folder().join(cluster::node_file(node.id));
         if !std::fs::read_to_string(&file).is_ok_and(|text| text.contains("[tls]")) {
             say!(
-                "\nAdd this to the file of {}, with paths relative to it:\n{}",
+                "\nAdd this to the node file of {}. Paths are relative to that file:\n{}",
                 node.name,
                 cluster::tls_table(node.id, "both")
             )?;
@@ -244,7 +249,7 @@ fn client(args: &Client) -> Result<()> {
     told(&[args.place.opened()?.issue(&whose, args.life.days)?])
 }
 
-/// The nodes and roles that have a certificate which is not revoked.
+/// Returns the nodes and roles that have an unrevoked certificate.
 fn holders(settings: &ClusterSettings, folder: &Folder) -> Result<Vec<Whose>> {
     let nodes = settings.nodes.iter().map(|node| Whose::node(settings, node));
     let clients = Role::ALL.map(|role| Whose::client(settings.name.as_str(), role.as_str()));
@@ -256,7 +261,7 @@ fn renew(args: &Renew) -> Result<()> {
     let (settings, folder) = (args.place.read()?, args.place.opened()?);
     let holders = holders(&settings, &folder)?;
     let written = holders.iter().map(|whose| folder.issue(whose, args.life.days)).collect::<Result<Vec<_>>>()?;
-    ensure!(!written.is_empty(), "there are no certificates in {folder}: run `millpond certs create`");
+    ensure!(!written.is_empty(), "no certificates found in {folder}: run `millpond certs create`");
     told(&written)
 }
 

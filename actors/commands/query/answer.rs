@@ -1,4 +1,4 @@
-//! The answer of a node to a query, read from its JSON, and its records as lines.
+//! Decodes query responses and formats their records as lines.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -28,7 +28,6 @@ pub(super) enum Data {
 }
 
 impl Data {
-    /// Whether nothing was found.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Streams(streams) => streams.is_empty(),
@@ -39,10 +38,7 @@ impl Data {
     }
 }
 
-/// How an answer came about, as the node says.
-///
-/// # Errors
-/// Where the answer does not say it: a node of an earlier version does not know the question.
+/// Decodes the `explain` section of a response. Fails if it is missing, as with older nodes.
 pub(super) fn explained(body: &[u8]) -> Result<Explained> {
     #[derive(Deserialize)]
     struct Envelope {
@@ -52,11 +48,11 @@ pub(super) fn explained(body: &[u8]) -> Result<Explained> {
     struct Data {
         explain: Option<Explained>,
     }
-    let envelope: Envelope = serde_json::from_slice(body).context("the node's answer is not what the API promises")?;
-    envelope.data.explain.context("the node does not explain its answers")
+    let envelope: Envelope = serde_json::from_slice(body).context("unexpected response from the node")?;
+    envelope.data.explain.context("the node does not support --explain; upgrade it")
 }
 
-/// The records of one stream, as query answers and tail frames carry them.
+/// The records of one stream in a query response or tail frame.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Stream {
     stream: BTreeMap<String, String>,
@@ -70,10 +66,10 @@ enum Value {
     Rich(String, String, serde_json::Value),
 }
 
-/// A number at a time, in seconds since the Unix epoch.
+/// A timestamp in seconds since the Unix epoch, and a value.
 pub(super) type Point = (f64, String);
 
-/// Numbers over time.
+/// A time series.
 #[derive(Debug, Deserialize)]
 pub(super) struct Series {
     pub(super) metric: BTreeMap<String, String>,
@@ -87,7 +83,7 @@ pub(super) struct Sample {
 }
 
 impl Series {
-    /// What it is called.
+    /// Returns the labels, formatted as a selector.
     pub(super) fn name(&self) -> String {
         selector(self.metric.iter().map(|(name, value)| (name.as_str(), value.as_str())))
     }
@@ -99,19 +95,19 @@ impl From<Sample> for Series {
     }
 }
 
-/// A time as tables show it.
+/// Formats a timestamp given in seconds.
 pub(super) fn time(seconds: f64) -> String {
     moment::format((seconds * 1e3) as i64 * 1_000_000)
 }
 
-/// A record of an answer.
+/// A record in a response.
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a> {
     stream: &'a Stream,
     value: &'a Value,
 }
 
-/// The records of several streams in one order of time.
+/// Merges the records of several streams by timestamp.
 pub(super) fn records(streams: &[Stream], direction: Direction) -> Vec<Record<'_>> {
     let mut records: Vec<Record<'_>> =
         streams.iter().flat_map(|stream| stream.values.iter().map(move |value| Record { stream, value })).collect();
@@ -123,29 +119,27 @@ pub(super) fn records(streams: &[Stream], direction: Direction) -> Vec<Record<'_
 }
 
 impl Record<'_> {
-    /// When.
     pub(super) fn time(&self) -> String {
         moment::format(self.value.timestamp())
     }
 
-    /// The labels of its stream; the level is shown by colour.
+    /// Returns the stream labels, except the level, which is shown as a colour.
     pub(super) fn labels(&self) -> String {
         let labels = self.stream.stream.iter().filter(|(name, _)| name.as_str() != "detected_level");
         selector(labels.map(|(name, value)| (name.as_str(), value.as_str())))
     }
 
-    /// How bad it is.
+    /// Returns the log level, or an empty string if there is none.
     pub(super) fn level(&self) -> &str {
         let of_stream = || self.stream.stream.get("detected_level").map(String::as_str);
         self.value.metadata("detected_level").or_else(of_stream).unwrap_or("")
     }
 
-    /// What it says.
     pub(super) fn line(&self) -> &str {
         self.value.line()
     }
 
-    /// Writes it as one line, `raw` without time and labels.
+    /// Writes the record as one line. With `raw`, omits the timestamp and labels.
     pub(super) fn write(&self, out: &mut impl Write, paint: Paint, raw: bool) -> io::Result<()> {
         let line = self.line();
         if raw {
@@ -157,7 +151,7 @@ impl Record<'_> {
 }
 
 impl Stream {
-    /// Writes its records in the order they came.
+    /// Writes the records in the order received.
     pub(crate) fn write(&self, out: &mut impl Write, paint: Paint, raw: bool) -> io::Result<()> {
         self.values.iter().try_for_each(|value| Record { stream: self, value }.write(out, paint, raw))
     }
@@ -197,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_merged_in_the_order_asked_for() {
+    fn streams_are_merged_in_the_requested_direction() {
         let body = r#"{"status":"success","data":{"resultType":"streams","result":[
             {"stream":{"a":"1"},"values":[["3","c"],["1","a",{"structuredMetadata":{"detected_level":"error"}}]]},
             {"stream":{"a":"2"},"values":[["2","b"]]}]}}"#;

@@ -1,5 +1,8 @@
-//! Series as a chart of letters: one series as a plot with axes, several as a line each, with what was least, most and
-//! last; long names have a line of their own, since the end of a name is what tells series apart. Where several points share a column of a line, the greatest is shown; what is not a number leaves a gap.
+//! Renders time series as text charts.
+//!
+//! A single series is a plot with axes. Several series are one sparkline each, with the minimum, maximum and last value. A long name gets
+//! its own line instead of being truncated, because series often differ only at the end of the name. If several points fall in one column
+//! of a sparkline, the largest is shown. Non-finite values leave a gap.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -8,30 +11,30 @@ use super::answer::{Series, time};
 use crate::commands::table::{Side, Table};
 use crate::commands::{Paint, selector};
 
-/// Rows of the plot of one series.
+/// Height of a single-series plot.
 const PLOT_ROWS: usize = 10;
-/// A plot is at least so wide, whatever the terminal says.
+/// Minimum plot width, regardless of the terminal.
 const COLUMNS_MIN: usize = 10;
-/// A line that is shorter has its name above it.
+/// If a sparkline would be narrower than this, its name is placed above it.
 const LINE_MIN: usize = 20;
-/// The dots of a braille letter, by column and by row from above.
+/// The bit for each dot of a braille character, by column and by row from the top.
 const DOTS: [[u32; 4]; 2] = [[0x01, 0x02, 0x04, 0x40], [0x08, 0x10, 0x20, 0x80]];
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 const BARS_ASCII: [char; 8] = ['_', '.', ':', '-', '=', '+', '*', '#'];
 
-/// What is drawn on.
+/// The settings for rendering a chart.
 #[derive(Clone, Copy)]
 pub(super) struct Canvas<'a> {
     pub(super) width: usize,
     pub(super) unicode: bool,
     pub(super) paint: Paint,
-    /// The range asked for, in seconds since the Unix epoch.
+    /// The queried range, in seconds since the Unix epoch.
     pub(super) range: (f64, f64),
-    /// The query, the title of a series without labels.
+    /// The query, used as the title of a series without labels.
     pub(super) query: &'a str,
 }
 
-/// Finite points of a series.
+/// The finite points of a series.
 type Curve = Vec<(f64, f64)>;
 
 fn curve(series: &Series) -> Curve {
@@ -40,13 +43,13 @@ fn curve(series: &Series) -> Curve {
     series.values.iter().filter_map(number).collect()
 }
 
-/// Least and greatest value; `None` where there is no number.
+/// Returns the minimum and maximum value, or `None` for an empty curve.
 fn extremes(curve: &[(f64, f64)]) -> Option<(f64, f64)> {
     let values = curve.iter().map(|(_, value)| *value);
     Some((values.clone().min_by(f64::total_cmp)?, values.max_by(f64::total_cmp)?))
 }
 
-/// A number in a few letters: `12.5k`, `0.031`.
+/// Formats a number compactly, e.g. `12.5k` or `0.031`.
 fn short(value: f64) -> String {
     let size = value.abs();
     let (scaled, unit) = match size {
@@ -70,17 +73,14 @@ fn short(value: f64) -> String {
     format!("{text}{unit}")
 }
 
-/// The distance of the points of a query, as far as a curve tells: the smallest there is between two.
+/// Infers the query step as the smallest gap between two points.
 fn step(curve: &[(f64, f64)]) -> Option<f64> {
     let gaps = curve.windows(2).map(|pair| pair[1].0 - pair[0].0);
     gaps.filter(|gap| *gap > 0.0).min_by(f64::total_cmp)
 }
 
 impl Canvas<'_> {
-    /// Writes the chart of all series.
-    ///
-    /// # Errors
-    /// Where writing fails.
+    /// Writes the chart.
     pub(super) fn draw(&self, out: &mut impl Write, series: &[Series]) -> io::Result<()> {
         match series {
             [] => Ok(()),
@@ -89,7 +89,7 @@ impl Canvas<'_> {
         }
     }
 
-    /// Where a time stands among so many columns.
+    /// Maps a timestamp to a column.
     fn column(&self, at: f64, columns: usize) -> usize {
         let (start, end) = self.range;
         let part = if end > start { ((at - start) / (end - start)).clamp(0.0, 1.0) } else { 0.0 };
@@ -101,7 +101,7 @@ impl Canvas<'_> {
         let title = if series.metric.is_empty() { self.query.to_owned() } else { series.name() };
         title.lines().try_for_each(|line| writeln!(out, "{}", self.paint.bold(line)))?;
         let Some((least, most)) = extremes(&curve) else { return writeln!(out, "no numbers to draw") };
-        // A scale that begins at zero shows how large numbers are; far from it, it would hide how they change.
+        // Start the axis at zero to show magnitude, unless the values are so far from zero that their changes would be hidden.
         let low = if least >= 0.0 && (least <= most / 2.0 || least == most) { 0.0 } else { least };
         let high = if most > low { most } else { low + 1.0 };
         let labels: Vec<String> = (0..PLOT_ROWS)
@@ -138,7 +138,7 @@ impl Canvas<'_> {
         writeln!(out, "{ends}{gap}{last}")
     }
 
-    /// The ends of the range, without the day where it lies within one.
+    /// Formats the start and end of the range. Omits the date if both are on the same day.
     fn ends(&self) -> (String, String) {
         let (start, end) = (time(self.range.0), time(self.range.1));
         let from = if start.get(..10) == end.get(..10) { 11 } else { 5 };
@@ -146,8 +146,8 @@ impl Canvas<'_> {
         (cut(&start), format!("{} UTC", cut(&end)))
     }
 
-    /// Where a curve passes in a grid: by column the lowest and the highest row it touches, rows from below. Points further
-    /// apart than a step are not joined.
+    /// Rasterizes a curve. Returns the lowest and highest row touched in each column, counting rows from the bottom. Points more than one
+    /// step apart are not connected.
     fn traced(
         &self,
         curve: &[(f64, f64)],
@@ -245,7 +245,7 @@ impl Canvas<'_> {
         }
         let bars = if self.unicode { BARS } else { BARS_ASCII };
         let bar = |value: f64| {
-            // What never changes is drawn in the middle, but for nothing at all.
+            // A constant series is drawn at half height, or at the bottom if it is zero.
             let steady = if most == 0.0 { 0.0 } else { 0.5 };
             let part = if most > least { (value - least) / (most - least) } else { steady };
             bars[((part * 8.0) as usize).min(7)]
@@ -254,7 +254,7 @@ impl Canvas<'_> {
     }
 }
 
-/// Least, greatest and last value of a series.
+/// Returns the minimum, maximum and last value of a series.
 fn stats(series: &Series, curve: &[(f64, f64)]) -> [String; 3] {
     let ends = extremes(curve);
     let number = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), short);
@@ -266,7 +266,7 @@ fn last(series: &Series) -> String {
     value.parse().ok().filter(|value: &f64| value.is_finite()).map_or_else(|| value.clone(), short)
 }
 
-/// Lines with their names, beside or above them, and their numbers.
+/// Builds the table of sparklines and statistics, with names beside or above the lines.
 fn laid_out(names: &[String], lines: &[String], title: &str, stats: &[[String; 3]], beside: bool) -> Table {
     let numbers = ["min", "max", "last"].map(|name| (name.to_owned(), Side::Right));
     let line = [(title.to_owned(), Side::Left)];
@@ -283,7 +283,7 @@ fn laid_out(names: &[String], lines: &[String], title: &str, stats: &[[String; 3
     table
 }
 
-/// The labels that all series have with the same value.
+/// Returns the labels that have the same value in all series.
 fn shared(series: &[Series]) -> BTreeMap<&str, &str> {
     let Some((first, rest)) = series.split_first() else { return BTreeMap::new() };
     let in_all = |(name, value): &(&String, &String)| rest.iter().all(|other| other.metric.get(*name) == Some(*value));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_and_what_is_missing_leaves_a_gap() {
+    fn non_finite_and_missing_values_leave_a_gap() {
         let values = [(0.0, "5"), (1.0, "5"), (2.0, "NaN"), (3.0, "+Inf"), (8.0, "5"), (9.0, "5")];
         let plot = drawn(13, false, (0.0, 9.0), &[series(&[], &values)]);
         assert_eq!(plot[1], "   5 +**      **");
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn several_series_are_a_line_each() {
+    fn several_series_are_one_sparkline_each() {
         let one = series(&[("app", "x"), ("level", "error")], &[(0.0, "0"), (1.0, "7"), (3.0, "14")]);
         let two = series(&[("app", "x"), ("level", "info")], &[(1.0, "20000"), (2.0, "NaN")]);
         let expected = [
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_narrow_terminal_has_names_above_their_lines_and_nothing_is_cut() {
+    fn a_narrow_terminal_shows_full_names_above_the_sparklines() {
         let one = series(&[("app", "a"), ("path", "/cart")], &[(0.0, "0"), (3.0, "14")]);
         let two = series(&[("app", "日本"), ("path", "/cart/add")], &[(1.0, "0"), (2.0, "0")]);
         let expected = [
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short() {
+    fn numbers_are_formatted_compactly() {
         for (value, text) in [
             (0.0, "0"),
             (1.0, "1"),

@@ -1,4 +1,4 @@
-//! How an answer came about, as people read it: from the `explain` object of an answer.
+//! Formats the `explain` section of a query response as text.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -82,7 +82,7 @@ struct Times {
     total_seconds: f64,
 }
 
-/// Why something was not read: what the answer calls it, and what it is called here.
+/// The reasons for skipping data: the JSON key suffix and its description.
 const REASONS: [(&str, &str); 4] = [
     ("OutOfRange", "out of the time range"),
     ("OfOtherStreams", "of other streams"),
@@ -95,7 +95,7 @@ fn milliseconds(seconds: f64) -> String {
 }
 
 impl Sum {
-    /// The lines about what was considered, skipped and read, each behind `indent`.
+    /// Writes the considered, skipped and read counts, each line prefixed with `indent`.
     fn write(&self, out: &mut impl Write, indent: &str) -> io::Result<()> {
         let Counts { segments, blocks, batches } = self.considered;
         let (segments, blocks) = (counted(segments, "segments"), counted(blocks, "blocks"));
@@ -119,11 +119,7 @@ impl Sum {
 }
 
 impl Explained {
-    /// Writes it as text; what a part belongs to stands before it, and further left. Shards that hold nothing are
-    /// counted.
-    ///
-    /// # Errors
-    /// Where writing fails.
+    /// Writes the explanation as an indented outline. Empty shards are summarized in one line.
     pub(super) fn write(&self, out: &mut impl Write, paint: Paint) -> io::Result<()> {
         writeln!(out, "{}", paint.bold(&self.query))?;
         let Times { queue_seconds, gather_seconds, merge_seconds, total_seconds } = self.time;
@@ -189,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn an_explanation_says_what_was_skipped_and_why() {
+    fn an_explanation_lists_what_was_skipped_and_why() {
         let skipped = json!({ "blocksOutOfRange": 8, "segmentsOutOfRange": 1 });
         let explained = json!({
             "query": "{a=\"b\"}",

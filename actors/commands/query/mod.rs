@@ -1,4 +1,4 @@
-//! `millpond query`: one LogQL query, its answer as lines, as a table, as a chart, or as the JSON that the node sent.
+//! `millpond query`: runs a LogQL query and prints the result as lines, a table, a chart or JSON.
 
 mod answer;
 mod chart;
@@ -21,63 +21,63 @@ pub(crate) use answer::Stream;
 use answer::{Data, Envelope, Series};
 use chart::Canvas;
 
-/// Search with LogQL
+/// Run a LogQL query
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond query '{service_name="checkout"} |= "timeout"'              the newest 100 of the last hour
+  millpond query '{service_name="checkout"} |= "timeout"'              the newest 100 records of the last hour
   millpond query '{service_name=~"api|web"} !~ "GET /health"' --since 15m --limit 1000
   millpond query '{level="error"}' --from 2026-11-21T08:00:00Z --to 2026-11-21T09:00:00Z --direction forward
   millpond query '{level="error"}' --from 2d --to 1d                   from two days ago to one day ago
   millpond query 'sum by (service_name) (count_over_time({level="error"}[1m]))' --step 1m
   millpond query 'sum(rate({service_name="checkout"}[5m]))' --instant
   millpond query '{host="web-1"}' --json | jq .data.result
-  millpond query '{service_name="checkout"} |= "timeout"' --explain    what was read for it, and what was skipped
+  millpond query '{service_name="checkout"} |= "timeout"' --explain    show what was read and what was skipped
   millpond query '{job="nightly"} |= "done"' --since 1d --fail-empty --raw || echo 'the nightly job is late'
 
-Records are lines unless --output says otherwise: time, stream, text, on a terminal in the colour of their level. --raw
-prints the text alone. Numbers are a table; those over a range are a chart where standard output is a terminal: one
-series as a plot, several as a line each with their min, max and last value.
+By default, each record is printed as one line with its time, stream labels and text, coloured by level on a terminal. Metric
+results are printed as a table. On a terminal, a metric range query is drawn as a chart instead: a plot for one series, or
+sparklines with the min, max and last value for several. Use --output to choose another format.
 
-What is longer than the terminal is high goes through $PAGER, `less -FRX` if that is not set; never into a pipe.
+Output that is taller than the terminal is sent to $PAGER (default: `less -FRX`). Piped output is never paged.
 
-Exit codes: 0 answered, also when nothing was found; 1 failed; 2 wrong usage. With --fail-empty as grep has them:
-0 something was found; 1 nothing was; 2 failed, or wrong usage."#)]
+Exit codes: 0 success (even if nothing was found), 1 failure, 2 usage error. With --fail-empty, as in grep: 0 something was
+found, 1 nothing was found, 2 failure or usage error."#)]
 pub(crate) struct Args {
-    /// The LogQL query
+    /// LogQL query
     query: String,
     #[command(flatten)]
     range: RangeArgs,
-    /// Records at most
+    /// Maximum number of records
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Which records come first
+    /// Sort order of the records
     #[arg(long, value_enum, default_value_t = Direction::Backward)]
     direction: Direction,
-    /// Distance of the points of a metric query
+    /// Interval between the points of a metric query
     #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
     step: Option<Duration>,
-    /// A metric query at one moment, --to
+    /// Evaluate a metric query at a single time, given by --to
     #[arg(long)]
     instant: bool,
-    /// How to show the answer
+    /// Output format
     #[arg(long, short, value_enum, conflicts_with_all = ["json", "raw"])]
     output: Option<Output>,
-    /// Short for --output json
+    /// Shorthand for --output json
     #[arg(long, conflicts_with = "raw")]
     json: bool,
-    /// The text of the lines alone
+    /// Print only the text of each line
     #[arg(long)]
     raw: bool,
-    /// Do not page
+    /// Do not use a pager
     #[arg(long)]
     no_pager: bool,
-    /// Exit with 1 where nothing was found, and with 2 where the query failed, as grep does
+    /// Use grep's exit codes: 1 if nothing was found, 2 if the query failed
     #[arg(long)]
     fail_empty: bool,
-    /// Say how the answer came about instead of showing it: what was considered, skipped and read, and how long it took
+    /// Print execution statistics instead of the result: the data considered, skipped and read, and timings
     #[arg(long, conflicts_with_all = ["output", "raw"])]
     explain: bool,
-    /// Take what answers when a shard is lost
+    /// Return a partial result if a shard is unavailable
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
@@ -94,13 +94,13 @@ enum Direction {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// A line for each record or number
+    /// One line per record or sample
     Lines,
-    /// The answer as the node sent it
+    /// The node's JSON response
     Json,
     /// Aligned columns
     Table,
-    /// Numbers over time, drawn
+    /// A chart of the values over time
     Chart,
 }
 
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     search::code(answered(&args).await, args.fail_empty)
 }
 
-/// Shows the answer; whether anything was found.
+/// Runs the query and prints the result. Returns true if anything was found.
 async fn answered(args: &Args) -> Result<bool> {
     let (from, to) = args.range.bounds().unwrap_or_else(|error| error.exit());
     let body = ask(args, from, to).await?;
@@ -121,7 +121,7 @@ async fn answered(args: &Args) -> Result<bool> {
         writeln!(text)?;
         found = envelope.is_ok_and(|envelope| !envelope.data.is_empty());
     } else {
-        let Envelope { data, partial } = envelope.context("the node's answer is not what the API promises")?;
+        let Envelope { data, partial } = envelope.context("unexpected response from the node")?;
         found = !data.is_empty();
         let seconds = |nanoseconds: i64| nanoseconds as f64 / 1e9;
         if args.explain {
@@ -131,7 +131,7 @@ async fn answered(args: &Args) -> Result<bool> {
             write(&mut text, args, &screen, (seconds(from), seconds(to)), data)?;
         }
         if partial {
-            eprintln!("partial: a shard did not answer");
+            eprintln!("partial result: a shard did not respond");
         }
     }
     if !found && !args.explain {
@@ -171,7 +171,7 @@ fn write(out: &mut Vec<u8>, args: &Args, screen: &Screen, range: (f64, f64), dat
     };
     let drawn = if over_time && screen.width().is_some() && !args.raw { Output::Chart } else { Output::Table };
     match args.output.unwrap_or(drawn) {
-        Output::Chart if !over_time => bail!("a chart is of numbers over a range: leave out --instant"),
+        Output::Chart if !over_time => bail!("a chart requires a range query: omit --instant"),
         Output::Chart => {
             let (width, Screen { unicode, paint, .. }) = (screen.canvas(), *screen);
             Canvas { width, unicode, paint, range, query: &args.query }.draw(out, &series)?;
@@ -191,7 +191,7 @@ fn write_records(out: &mut Vec<u8>, args: &Args, screen: &Screen, streams: &[Str
     let records = answer::records(streams, args.direction);
     match args.output.unwrap_or(Output::Lines) {
         Output::Chart => {
-            bail!("a chart is of numbers, and this query finds records: count them, as in rate({{..}}[1m])")
+            bail!("a chart requires a metric query, but this query returns records: count them, for example with rate({{..}}[1m])")
         }
         Output::Table => {
             let mut table = Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), Side::Left)));

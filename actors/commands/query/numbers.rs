@@ -1,5 +1,7 @@
-//! The numbers of a metric query as a table: one row a time and a column for each series where they are few, else one row
-//! for each number, and on a screen that is too narrow for that a line for each time with its numbers below it.
+//! Formats a metric result as a table.
+//!
+//! A few series get one column each, with one row per timestamp. Otherwise there is one row per sample. If that is too wide for the
+//! terminal, each timestamp gets its own line with the samples below it.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -8,15 +10,12 @@ use super::answer::{Series, time};
 use crate::commands::Paint;
 use crate::commands::table::{Side, Table};
 
-/// More series than these have no columns of their own.
+/// Maximum number of series that get their own columns.
 const COLUMNS_MAX: usize = 8;
-/// What stands where a series has no number.
+/// Placeholder for a missing sample.
 const NOTHING: &str = "-";
 
-/// Writes the numbers for a screen of so many columns, where there is one.
-///
-/// # Errors
-/// Where writing fails.
+/// Writes the samples in the first layout that fits `width`, if a width is given.
 pub(super) fn write(out: &mut impl Write, series: &[Series], width: Option<usize>, paint: Paint) -> io::Result<()> {
     let names: Vec<String> = series.iter().map(Series::name).collect();
     let fits = |table: &Table| width.is_none_or(|width| table.width() <= width);
@@ -43,7 +42,7 @@ fn stacked(out: &mut impl Write, samples: &[(&str, &(f64, String))], paint: Pain
     Ok(())
 }
 
-/// A time in milliseconds: a number of seconds has no order of its own.
+/// Converts seconds to integer milliseconds, because `f64` is not `Ord`.
 fn key(seconds: f64) -> i64 {
     (seconds * 1e3) as i64
 }
@@ -76,7 +75,7 @@ fn long(series: &[Series], names: &[String]) -> Table {
     table
 }
 
-/// Each number with the name of its series, in the order of time, and at one time in that of the series.
+/// Returns each sample with its series name, ordered by time and then by series.
 pub(super) fn samples<'a>(series: &'a [Series], names: &'a [String]) -> Vec<(&'a str, &'a (f64, String))> {
     let of = |(series, name): (&'a Series, &'a String)| series.values.iter().map(move |point| (name.as_str(), point));
     let mut samples: Vec<_> = series.iter().zip(names).flat_map(of).collect();
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn few_series_have_a_column_each() {
+    fn a_few_series_get_one_column_each() {
         let found = [series("x", &[(0.0, "1"), (60.0, "22")]), series("y", &[(60.0, "3")])];
         let expected = [
             "time                      {a=\"x\"}  {a=\"y\"}",
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn many_series_and_single_numbers_have_a_row_for_each_number() {
+    fn many_series_and_instant_results_get_one_row_per_sample() {
         let found = [series("x", &[(60.0, "7")]), series("y", &[(0.5, "11")])];
         let expected = [
             "time                      series   value",
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_narrow_screen_has_the_numbers_of_a_time_below_it() {
+    fn a_narrow_terminal_lists_samples_below_their_timestamp() {
         let found = [series("x", &[(0.0, "1"), (60.0, "22")]), series("y", &[(60.0, "3")])];
         let expected = [
             "1970-01-01T00:00:00.000Z",

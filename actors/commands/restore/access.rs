@@ -1,4 +1,4 @@
-//! Restores the limits of tenants and the tokens, and says what was left out.
+//! Restores tenant limits and tokens, and reports what was skipped.
 
 use anyhow::{Context as _, Result, ensure};
 use millpond::backup::{AccessEntry, LimitsPlan, Manifest, TokenEntry};
@@ -8,28 +8,29 @@ use millpond_actors::listeners::http::backup::restore::Step;
 use super::Target;
 use crate::commands::{NodesArgs, ask, counted};
 
-const OLDER: &str = "the cluster runs an older build, which cannot restore tokens and limits: upgrade it first";
+const OLDER: &str = "the cluster runs an older version that cannot restore tokens and limits: upgrade it first";
 
-/// The warning for a backup of a build that saved neither.
+/// Returns the warning for a backup from a version that saved neither tokens nor limits.
 pub(super) fn not_saved(manifest: &Manifest) -> String {
     format!(
-        "backup {} was made by millpond {}, which saved no tokens and no limits of tenants. If the cluster had any, set them again with \
-         `millpond token create` and `millpond tenant set`. Records that a tenant's retention hid are shown until you do",
+        "backup {} was created by millpond {}, which did not save tokens or tenant limits. If the cluster had any, recreate them \
+         with `millpond token create` and `millpond tenant set`. Until then, records that a tenant's retention used to hide are \
+         visible",
         manifest.id, manifest.version
     )
 }
 
-/// The notice for a restore without `--tokens`.
+/// Returns the notice for a restore without `--tokens`.
 pub(super) fn left_out(tokens: &[TokenEntry]) -> String {
     format!(
-        "left out: {} ({}), because any of them may have been revoked after the backup. Create new ones, or run this command again \
-         with --tokens",
+        "skipped {} ({}), because they may have been revoked after the backup. Create new tokens, or run this command again with \
+         --tokens",
         counted(tokens.len() as u64, "tokens"),
         names(tokens.iter().map(|entry| &entry.token.name))
     )
 }
 
-/// Names come from the backup, so a terminal must not obey their control characters.
+/// Joins names and escapes their control characters, because they come from the backup and are untrusted.
 fn names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     names.into_iter().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ")
 }
@@ -42,8 +43,8 @@ pub(super) async fn plan(nodes: &NodesArgs, saved: &AccessEntry, other_retention
     let plan = saved.plan_limits(&ask(nodes, "/api/v1/tenants").await?);
     ensure!(
         other_retention || plan.other_retention.is_empty(),
-        "these tenants have another retention here than in the backup: {}. Run `millpond tenant clear` for each to get the limits of \
-         the backup, or keep those of this cluster with --other-retention",
+        "these tenants have a different retention in this cluster than in the backup: {}. Run `millpond tenant clear` for each to \
+         use the backup's limits, or keep this cluster's with --other-retention",
         names(&plan.other_retention)
     );
     Ok(plan)
@@ -53,13 +54,13 @@ pub(super) async fn restore_limits(target: &Target, plan: LimitsPlan) -> Result<
     let set: Vec<_> = plan.set.clone().into_iter().collect();
     for batch in set.chunks(limits::RESTORE_ACCESS_BATCH) {
         let done = target.step(Step::Limits(batch.iter().cloned().collect())).await;
-        done.context("restoring the limits of tenants")?.context(OLDER)?;
+        done.context("restoring tenant limits")?.context(OLDER)?;
     }
     if !set.is_empty() {
         say!("restored the limits of {}: {}", counted(set.len() as u64, "tenants"), names(plan.set.keys()))?;
     }
     if !plan.kept.is_empty() {
-        say!("these tenants keep the limits that they have in this cluster: {}", names(&plan.kept))?;
+        say!("kept this cluster's existing limits for these tenants: {}", names(&plan.kept))?;
     }
     Ok(())
 }
@@ -70,14 +71,14 @@ pub(super) async fn restore_tokens(target: &Target, tokens: &[TokenEntry]) -> Re
         let report = target.step(Step::Tokens(batch.to_vec())).await.context("restoring tokens")?.context(OLDER)?;
         for name in batch.iter().map(|entry| &entry.token.name) {
             match report.refused.get(name) {
-                Some(why) => say!("left out: the token {}: {}", names([name]), why.escape_debug())?,
+                Some(why) => say!("skipped token {}: {}", names([name]), why.escape_debug())?,
                 None => restored.push(name),
             }
         }
     }
     if !restored.is_empty() {
         let count = counted(restored.len() as u64, "tokens");
-        say!("restored {count}: {}. Revoke again those that were revoked after the backup", names(restored))?;
+        say!("restored {count}: {}. If any of them were revoked after the backup, revoke them again", names(restored))?;
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
-//! `millpond restore`: reads a backup and stores its records in a cluster, however many nodes and shards that has.
+//! `millpond restore`: replays a backup into a cluster with any number of nodes and shards.
 //!
-//! The segments of a shard are replayed one after the other, each request when the one before is on a majority, so that
-//! a stream keeps its order; several shards at once. What was sent and not noted as done is sent again under the same
-//! keys, so a restore that was killed is begun again by the same command.
+//! A shard's segments are replayed in order, and each request is sent only after the previous one is committed, which preserves the order
+//! within a stream. Several shards are replayed concurrently. Requests that were sent but not recorded as done are resent with the same
+//! idempotency keys, so an interrupted restore is resumed by running the same command again.
 //!
-//! The limits of tenants come before the first record, because a retention among them hides records. Tokens come after the last.
+//! Tenant limits are restored before the first record, because a tenant's retention hides records. Tokens are restored after the last
+//! record.
 
 mod access;
 
@@ -38,60 +39,61 @@ use serde::Deserialize;
 use super::backup::{Progress, chosen, store_argument};
 use super::{CredentialsArgs, NodesArgs, ask, counted, human_bytes, node_argument, now};
 
-/// One attempt at a request; a node answers 504 before.
+/// Timeout for one attempt. A node responds with 504 before it expires.
 const ATTEMPT: Duration = Duration::from_secs(15);
-/// First and longest wait before a request is sent again.
+/// Initial and maximum retry delay.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
-/// Records that are read at once to see whether a cluster is empty; few, because each may be large.
+/// Page size for checking that the cluster is empty. Small, because records can be large.
 const PAGE_RECORDS: usize = 100;
-/// Requests of one segment that are encoded ahead of the one on its way.
+/// Number of a segment's requests to encode ahead of the one in flight.
 const REQUESTS_AHEAD_MAX: usize = 2;
 
-/// Store the records of a backup in an empty cluster
+/// Restore a backup into an empty cluster
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Examples:
+#[command(after_help = r#"Examples:
   millpond restore --from file:///var/backups/millpond --to http://127.0.0.1:3101
   millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --to http://10.0.0.1:3100
 
-The cluster may have another number of nodes and shards than the one that was backed up. It must be empty: a cluster that
-holds records is refused, unless they are its own audit or those of the same restore, which then goes on. How far it has come is noted
-in the store, so the credentials must allow writing. Run it again after anything that went wrong.
+The target cluster can have a different number of nodes and shards than the original. It must be empty, except for its own audit
+records. A restore requires the `admin` role for all tenants.
 
-How long records are kept is a setting of each cluster. Where the backed up cluster kept them by other rules, the restore says
-so and stores nothing: what was hidden there would be seen here, or what was kept there would go. It prints what to set;
---other-retention goes on as it is.
+If a restore fails or is interrupted, run the same command again to resume it. Progress is saved in the backup store, so the
+store's credentials must allow writes.
 
-The limits of tenants are restored before any record. Tokens are restored only with --tokens, because a token that was revoked after the
-backup would be valid again. It can also be added to a second run. A restore needs the role admin for all tenants.
+Retention is configured per cluster. If the target's settings differ from those in the backup, the restore stops before storing
+anything and prints the settings to use, because it could otherwise expose hidden records or delete retained ones. Pass
+--other-retention to continue anyway.
 
-What clients sent before and send again is stored again: a restore brings back records, not which requests they came in.
+Tenant limits are restored before any records. Tokens are restored only with --tokens, because a token that was revoked after the
+backup would become valid again. You can add --tokens in a second run.
 
-Exit codes: 0 everything is stored on a majority; 1 it is not; 2 wrong usage.")]
+Deduplication state is not restored: if a client resends a request from before the backup, its records are stored again.
+
+Exit codes: 0 all records are stored on a majority of replicas, 1 failure, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The store
+    /// URL of the backup store
     #[arg(long, value_name = "URL", value_parser = store_argument)]
     from: StoreUrl,
-    /// Which backup; the newest if left out
+    /// Backup to restore; defaults to the newest
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     #[command(flatten)]
     nodes: ToArgs,
-    /// Restore although this cluster keeps records by other rules than the one that was backed up
+    /// Restore even if this cluster's retention settings differ from those in the backup
     #[arg(long)]
     other_retention: bool,
-    /// Also restore the tokens, including those that were revoked after the backup
+    /// Also restore the tokens, including any that were revoked after the backup
     #[arg(long)]
     tokens: bool,
-    /// How long a request is tried before the restore is given up
+    /// How long to retry a request before the restore fails
     #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = moment::parse_duration)]
     patience: Duration,
 }
 
-/// Where the records go.
+/// The target cluster.
 #[derive(ClapArgs, Debug)]
 struct ToArgs {
-    /// Address of a node of the new cluster; give it several times to go on with the next when one fails
+    /// URL of a node of the target cluster; repeat it to fail over to the next node
     #[arg(long = "to", value_name = "URL", required = true, value_parser = node_argument)]
     nodes: Vec<String>,
     #[command(flatten)]
@@ -105,7 +107,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let client = nodes.client(ATTEMPT)?;
     let report: BackupReport = ask(&nodes, "/api/v1/backup").await?;
     let cluster = report.cluster.context("the cluster has not formed yet")?;
-    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("not the answer expected")?);
+    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
     let saved = store.access(&manifest.id).await?;
     let noted = store.progress(&manifest.id, cluster).await?;
     if !args.other_retention {
@@ -114,11 +116,11 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     match &noted {
         Some(noted) if noted.finished => {}
         Some(noted) if !noted.is_fresh(now()) => bail!(
-            "this restore stopped at {}, too long ago: the cluster does not know any more what it stored. Restore into \
-             a new cluster",
+            "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
+             Restore into a new cluster",
             moment::format(noted.updated)
         ),
-        Some(_) => eprintln!("this restore was begun before and goes on"),
+        Some(_) => eprintln!("resuming an earlier restore"),
         None => refuse_records(&client, &nodes.urls()).await?,
     }
     let mut progress = noted.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
@@ -139,14 +141,14 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     store.note(&progress).await?;
     if progress.finished {
         let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
-        let rest = if has_tokens_left { "only its tokens are left" } else { "there is nothing to do" };
-        say!("backup {} was restored into this cluster before; {rest}", manifest.id)?;
+        let rest = if has_tokens_left { "only its tokens remain" } else { "there is nothing to do" };
+        say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
     } else {
         progress = restore_records(&store, &target, &manifest, progress).await?;
     }
     let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
     if progress.tokens {
-        say!("its tokens were restored before")?;
+        say!("its tokens were already restored")?;
     } else if args.tokens {
         access::restore_tokens(&target, &saved.tokens).await?;
         store.note(&RestoreProgress { tokens: true, ..progress }).await?;
@@ -156,7 +158,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends the records that `progress` does not list as stored, and returns it finished.
+/// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.
 async fn restore_records(
     store: &Store,
     target: &Target,
@@ -172,27 +174,27 @@ async fn restore_records(
     state.bar.end();
     outcome?;
     let (records, took) = (counted(state.records, "records"), began.elapsed().as_secs_f64());
-    say!("backup {} is restored: {records} of {} sent in {took:.1} s", manifest.id, human_bytes(all))?;
+    say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
     Ok(state.progress)
 }
 
-/// Both clusters must keep records by the same rules, as far as both say by which.
+/// Fails if both clusters report their retention settings and they differ.
 fn same_retention(there: Option<&RetentionEntry>, here: Option<&RetentionEntry>) -> Result<()> {
     let (Some(there), Some(here)) = (there, here) else { return Ok(()) };
     if there == here {
         return Ok(());
     }
     bail!(
-        "the backed up cluster kept records by other rules than this one, which would show what was hidden there, or hide or \
-         drop what was not:\n  there: {}\n  here:  {}\nSet this in the cluster file of every node here and start them again, \
-         or go on with --other-retention:\n\n{}",
+        "the retention settings of this cluster differ from those in the backup, so restoring could expose hidden records, or hide \
+         or delete visible ones:\n  backup:  {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
+         nodes, or continue with --other-retention:\n\n{}",
         kept(there),
         kept(here),
         table(there)?
     )
 }
 
-/// A retention in one line.
+/// Describes retention settings in one line.
 fn kept(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
     let rule = |RuleEntry { selector, age, tenant }: &RuleEntry| {
         let tenant = tenant.as_ref().map_or_else(String::new, |tenant| format!(" of {tenant}"));
@@ -201,16 +203,16 @@ fn kept(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
     let age = age.iter().map(|age| format!("kept for {age}"));
     let bytes = bytes.iter().map(|bytes| format!("at most {bytes}"));
     let words: Vec<String> = age.chain(bytes).chain(rules.iter().map(rule)).collect();
-    if words.is_empty() { "kept for ever".to_owned() } else { words.join(", ") }
+    if words.is_empty() { "kept forever".to_owned() } else { words.join(", ") }
 }
 
-/// A retention as a cluster file has it.
+/// Formats retention settings as a cluster file's TOML table.
 fn table(retention: &RetentionEntry) -> Result<String> {
     let table = toml::to_string(&BTreeMap::from([("retention", retention)]))?;
     Ok(if retention == &RetentionEntry::default() { "# without [retention]".to_owned() } else { table })
 }
 
-/// Every shard must be empty, as its leader says. Audit records do not count: a secured cluster writes them by itself.
+/// Fails unless the leader of every shard reports it empty. Ignores audit records, which a secured cluster writes on its own.
 async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
     #[derive(Deserialize)]
     struct Page {
@@ -222,7 +224,7 @@ async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
     struct Owned {
         tenant: String,
     }
-    let node = nodes.first().context("no node was named")?;
+    let node = nodes.first().context("no node URL was given")?;
     for ShardView { shard, .. } in observe::shards(client, node).await? {
         let mut from = 0;
         loop {
@@ -231,14 +233,14 @@ async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
             if !answer.status.is_success() {
                 return Err(refusal(&url, answer.status, &answer.text()));
             }
-            let page: Page = serde_json::from_slice(&answer.body).context("not the answer expected")?;
+            let page: Page = serde_json::from_slice(&answer.body).context("unexpected response")?;
             if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
-                bail!("the cluster holds records already (shard {shard}): restore into an empty one");
+                bail!("the cluster already has records (shard {shard}): restore into an empty cluster");
             }
             if page.next >= page.end {
                 break;
             }
-            ensure!(page.next > from, "{url}: the node does not get past offset {from}");
+            ensure!(page.next > from, "{url}: paging did not advance past offset {from}");
             from = page.next;
         }
     }
@@ -254,7 +256,7 @@ struct Target {
 }
 
 impl Target {
-    /// Sends a request to the nodes in turn until one carries it out or refuses it.
+    /// Sends a request to each node in rotation until one applies or rejects it.
     async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
         let (began, mut backoff) = (Instant::now(), BACKOFF.0);
         for node in self.nodes.iter().cycle() {
@@ -264,7 +266,7 @@ impl Target {
                 Outcome::Stored { .. } => return received.context("no response"),
                 Outcome::Refused { text, .. } => return received.context(text),
                 Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
-                    bail!("not confirmed within {:?}; run the same command again. Last: {reason}", self.patience);
+                    bail!("not acknowledged within {:?}; run the same command again to resume. Last error: {reason}", self.patience);
                 }
                 Outcome::Again { .. } => {
                     tokio::time::sleep(backoff).await;
@@ -272,10 +274,10 @@ impl Target {
                 }
             }
         }
-        bail!("no node was named")
+        bail!("no node URL was given")
     }
 
-    /// Stores records on a majority.
+    /// Stores a request's records on a majority of replicas.
     async fn store(&self, request: Request) -> Result<()> {
         let (key, path) = (request.key.to_string(), "/api/v1/restore");
         let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
@@ -283,7 +285,7 @@ impl Target {
         if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
     }
 
-    /// Has a step carried out; `None` if the cluster runs a build that does not know steps.
+    /// Runs a restore step on the cluster. Returns `None` if its version does not support steps.
     async fn step(&self, step: Step) -> Result<Option<StepReport>> {
         let body = serde_json::to_vec(&StepRequest { backup: self.backup.clone(), step })?;
         let answer = self.send(STEPS, &[("content-type", "application/json")], body.into()).await?;
@@ -293,10 +295,10 @@ impl Target {
         if !answer.status.is_success() {
             return Err(refusal(STEPS, answer.status, &answer.text()));
         }
-        serde_json::from_slice(&answer.body).context("not the answer expected")
+        serde_json::from_slice(&answer.body).context("unexpected response")
     }
 
-    /// Has the cluster write a step into its audit.
+    /// Records a step in the cluster's audit log.
     async fn audit(&self, step: Step) -> Result<()> {
         self.step(step).await.map(drop)
     }
@@ -306,7 +308,7 @@ struct Restore<'a> {
     store: &'a Store,
     target: &'a Target,
     state: Mutex<State>,
-    /// Bytes of all segments.
+    /// Total bytes of all segments.
     all: u64,
 }
 
@@ -392,7 +394,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_rules_are_named_with_what_to_set() {
+    fn a_retention_mismatch_shows_both_settings_and_what_to_configure() {
         let rule = |tenant: Option<&str>| RuleEntry {
             selector: r#"{app="debug"}"#.to_owned(),
             age: "1d".to_owned(),
@@ -406,7 +408,7 @@ mod tests {
         assert!(same_retention(Some(&there), Some(&there.clone())).is_ok());
         assert!(same_retention(Some(&there), None).is_ok() && same_retention(None, Some(&there)).is_ok());
         let said = same_retention(Some(&there), Some(&RetentionEntry::default())).unwrap_err().to_string();
-        assert!(said.contains("  here:  kept for ever\n"), "{said}");
+        assert!(said.contains("  cluster: kept forever\n"), "{said}");
         let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
         assert!(said.contains(shown), "{said}");
         let (_, table) = said.split_once("\n\n").unwrap();

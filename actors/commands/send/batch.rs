@@ -1,4 +1,4 @@
-//! Gathers lines into push bodies of about 1 MiB.
+//! Collects lines into push bodies of about 1 MiB.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,44 +19,44 @@ use super::place::Place;
 use super::reading::Reading;
 use crate::commands::{now, selector};
 
-/// Longest time a line waits for company.
+/// Maximum time that a line waits for its batch to fill.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
-/// What is refused of one file, and named.
+/// Maximum number of problems per file to report individually.
 const REFUSED_NAMED_MAX: usize = 5;
 
-const INVALID_TIME: &str = "a time that cannot be used or has a year of two digits: such records get the time of sending. \
-    If it has no zone and lies in the future, name its zone with --timezone";
-const AMBIGUOUS_DATE: &str = "a date whose day and month could be either way round, and the other dates do not settle that: \
-    such records get the time of sending. Name the order with --date-order dmy or --date-order mdy";
-const OTHER_ORDER: &str = "a date that is only valid against --date-order: it is read that way, so check the flag";
+const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
+ future, set the zone with --timezone";
+const AMBIGUOUS_DATE: &str = "a date with an ambiguous day and month order that the other dates do not resolve: such records get the current time. Set the order \
+ with --date-order dmy or --date-order mdy";
+const OTHER_ORDER: &str = "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
 
-/// Lines on their way.
+/// An encoded batch of records, ready to send.
 pub(super) struct Batch {
     pub(super) body: Bytes,
     pub(super) key: String,
     pub(super) records: usize,
     pub(super) line_bytes: usize,
     pub(super) read_bytes: u64,
-    /// Where its file is read up to, once it is stored.
+    /// The checkpoint to save once the batch is stored.
     pub(super) reached: Option<Reached>,
 }
 
-/// A place to be kept.
+/// A checkpoint waiting to be saved.
 pub(super) struct Reached {
     pub(super) place: Arc<Place>,
     pub(super) state: Vec<u8>,
 }
 
-/// What is said of a file.
+/// A message from a reader thread to the sender.
 pub(super) enum News {
     Batch(Batch),
-    /// Trouble that passes, or a file that begins anew.
+    /// A warning that does not fail the command, such as a temporary read error.
     Said(String),
-    /// Something was not sent, or not whole, and never will be.
+    /// Some input was permanently skipped or truncated.
     Refused(String),
 }
 
-/// Lines of one file on their way into a batch.
+/// Builds the batches of one file.
 pub(super) struct Batcher {
     name: String,
     labels: Vec<(String, String)>,
@@ -70,7 +70,7 @@ pub(super) struct Batcher {
     read_bytes: u64,
     began: Instant,
     refused: usize,
-    /// The warnings about times that were given.
+    /// The timestamp warnings already printed.
     warned: Vec<&'static str>,
     news: mpsc::Sender<News>,
 }
@@ -111,19 +111,19 @@ impl Batcher {
         }
     }
 
-    /// Tells whoever sends; `false`: nobody does any more.
+    /// Queues a message for the sender. Returns false if the sender has stopped.
     #[must_use]
     pub(super) fn tell(&self, news: News) -> bool {
         self.news.blocking_send(news).is_ok()
     }
 
-    /// Takes records of a reader until it has none or the batch is full. `false`: nobody sends any more.
+    /// Adds records from `reader` until it is empty or the batch is full. Returns false if the sender has stopped.
     #[must_use]
     pub(super) fn fill(&mut self, reader: &mut Reader) -> bool {
         self.take_while(reader, |batcher| !batcher.is_full())
     }
 
-    /// Takes all that a reader has. `false`: nobody sends any more.
+    /// Adds all available records from `reader`. Returns false if the sender has stopped.
     #[must_use]
     pub(super) fn take_all(&mut self, reader: &mut Reader) -> bool {
         self.take_while(reader, |_| true)
@@ -164,10 +164,10 @@ impl Batcher {
         let (line, is_cut) = Line::of(record, &self.labels);
         self.push(&line);
         !is_cut
-            || self.complain(format_args!("line {number} is too long: it is stored cut, with the field `truncated`"))
+            || self.complain(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
     }
 
-    /// Names the first records that are not stored whole. `false`: nobody sends any more.
+    /// Reports a skipped or truncated record, up to `REFUSED_NAMED_MAX` per file. Returns false if the sender has stopped.
     fn complain(&mut self, why: impl std::fmt::Display) -> bool {
         self.refused += 1;
         self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {why}", self.name)))
@@ -179,7 +179,7 @@ impl Batcher {
         }
         let labels = self.labels.iter().chain(&line.labels).chain(&self.defaults);
         let text = selector(labels.map(|(name, value)| (name.as_str(), value.as_str())));
-        // Lines of the same instant keep their order by being a nanosecond apart.
+        // Lines without a timestamp get strictly increasing ones, which preserves their order.
         let timestamp = line.timestamp.unwrap_or_else(|| {
             self.last = now().max(self.last + 1);
             self.last
@@ -195,12 +195,12 @@ impl Batcher {
         self.encoded >= Self::BYTES
     }
 
-    /// How long the lines at hand may still wait; `None` where there are none.
+    /// Returns how much longer the pending lines may wait, or `None` if there are none.
     pub(super) fn patience(&self) -> Option<Duration> {
         (!self.streams.is_empty()).then(|| LINGER.saturating_sub(self.began.elapsed()))
     }
 
-    /// Hands over what there is, of a file that was read so far. `false`: nobody sends any more.
+    /// Queues the pending lines as a batch. `consumed` is the total input read so far. Returns false if the sender has stopped.
     #[must_use]
     pub(super) fn hand_over(&mut self, consumed: u64, reached: Option<Reached>) -> bool {
         let streams = std::mem::take(&mut self.streams);
@@ -222,11 +222,11 @@ impl Batcher {
         self.tell(News::Batch(batch))
     }
 
-    /// Says how much more was refused than was named.
+    /// Reports how many problems were not listed individually.
     pub(super) fn end(&self) {
         if let Some(more) = self.refused.checked_sub(REFUSED_NAMED_MAX).filter(|more| *more > 0) {
-            // Who does not send any more has said why.
-            let _ = self.tell(News::Refused(format!("{}: {more} more records were cut or not sent", self.name)));
+            // If the sender has stopped, it has already reported why.
+            let _ = self.tell(News::Refused(format!("{}: {more} more records were truncated or not sent", self.name)));
         }
     }
 }
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_names_its_service_and_the_command_line_wins() {
+    fn the_service_defaults_to_the_file_name_and_label_flags_take_precedence() {
         let labels = [("env".to_owned(), "test".to_owned())];
         let mut batcher = Batcher::new(
             Path::new("/var/log/nginx.access.log.gz"),

@@ -1,7 +1,7 @@
-//! Decides the order of day and month once for each input.
+//! Determines the order of day and month once per input.
 //!
-//! At the first date that is valid in both orders, a file is read once more from start to end. A pipe cannot be, so its records wait a
-//! moment for a date that shows the order.
+//! At the first date that is valid in both orders, a file is scanned again from start to end. A pipe cannot be reread, so its records are
+//! buffered briefly until a date reveals the order.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use millpond::reader::{Entry, Reader, Refused};
 use millpond::time::{DateEvidence, DateOrder};
 use millpond_actors::client::input;
 
-/// How much of a pipe waits at most, and for how long.
+/// Size and time limits for buffering the records of a pipe.
 const HELD_BYTES_MAX: usize = 32 << 20;
 const HELD_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How to look ahead in an input. It is done once.
+/// How to look ahead in an input. Used at most once.
 pub(super) enum Lookahead {
     File(PathBuf, Box<Reader>),
     Pipe,
@@ -27,7 +27,7 @@ pub(super) struct Dates {
     evidence: DateEvidence,
     lookahead: Option<Lookahead>,
     held: VecDeque<Result<Entry, Refused>>,
-    /// While records wait: since when, and their bytes.
+    /// While records are buffered: the start time and the buffered bytes.
     waiting: Option<(Instant, usize)>,
 }
 
@@ -41,12 +41,12 @@ impl Dates {
         self.given.or(self.evidence.order())
     }
 
-    /// Releases the records that wait, because the pipe has paused or ended.
+    /// Releases the buffered records, because the pipe has paused or ended.
     pub(super) fn stop_waiting(&mut self) {
         self.waiting = None;
     }
 
-    /// The next record of a reader that need not wait.
+    /// Returns the next record that does not have to be buffered.
     pub(super) fn next(&mut self, reader: &mut Reader) -> Option<Result<Entry, Refused>> {
         loop {
             let may_wait =
@@ -68,7 +68,7 @@ impl Dates {
     fn observe(&mut self, entry: &Entry) {
         self.evidence.add(entry.record.time);
         match self.lookahead.take_if(|_| entry.record.time.is_ambiguous()) {
-            // If the file cannot be read now, the first reading reports that.
+            // If the file cannot be opened, the main read reports the error.
             Some(Lookahead::File(path, reader)) => {
                 if let Ok(mut file) = input::open(&path) {
                     let piece = || input::piece(&mut *file).ok().filter(|piece| !piece.is_empty());

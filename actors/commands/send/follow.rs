@@ -1,5 +1,7 @@
-//! Follows a name: reads what is appended to its file, and goes on with the next file where the name moves. A service writes to the old
-//! one until it is told to open the new one, so both are read until the old one has been quiet for long.
+//! Follows a path across log rotation, like `tail -F`.
+//!
+//! A service keeps writing to the rotated file until it is told to reopen its log. So the old and new files are both read until the old one
+//! has been idle for a while.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
@@ -16,28 +18,27 @@ use super::batch::{Batcher, LINGER, News, Reached};
 use super::place::{Place, Position, encode};
 use super::reading::Reading;
 
-/// How often a file is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// After this long a file that lost its name gets nothing more.
+/// A rotated file is closed after being idle for this long.
 const QUIET_AFTER: Duration = Duration::from_secs(60);
-/// Bytes read at once.
+/// Read buffer size.
 const PIECE_BYTES: usize = 1 << 20;
-/// Bytes at the start of a file in which the header of a table is expected.
+/// Number of bytes at the start of a file to search for a table header.
 const HEAD_BYTES: u64 = 64 << 10;
 
-/// One file that the name means or meant.
+/// A file that is or was at the followed path.
 struct Open {
     file: File,
     reader: Reader,
-    /// How far it is read.
+    /// The read offset.
     read: u64,
-    /// The end of the last whole line. It tells whether the file is still the same.
+    /// The end of the last complete line. Used to detect that the file was replaced or truncated.
     seen: Position,
-    /// Where a restart goes on: before the lines that still wait for a continuation.
+    /// Where a restart resumes: before any lines that are still waiting for a continuation line.
     whole: Position,
-    /// When it last grew.
+    /// When the file last grew.
     grew: Instant,
-    /// Whether what it ended with was taken as whole.
+    /// Whether the unterminated end of the file has been sent as a complete record.
     is_flushed: bool,
 }
 
@@ -54,7 +55,7 @@ impl Open {
         Ok(Self { file, reader, read, seen: whole.clone(), whole, grew: Instant::now(), is_flushed: false })
     }
 
-    /// Reads on; whether there was anything. A piece ends with a line where it can, so that its end is a place to go on from.
+    /// Reads the next chunk and returns false if there was none. Ends the chunk at a newline if possible, so that it can be a checkpoint.
     fn read_on(&mut self) -> io::Result<bool> {
         let mut piece = vec![0; PIECE_BYTES];
         let length = self.file.read_at(&mut piece, self.read)?;
@@ -68,9 +69,9 @@ impl Open {
         Ok(lines > 0)
     }
 
-    /// The offset of the first line that the reader holds back. Only for a reader that stands at the end of a line.
+    /// Returns the offset of the first line that the reader is holding back. The reader must be at the end of a line.
     fn start_of_held(&self) -> io::Result<u64> {
-        // The line break before that line is the last to be passed.
+        // Scan backwards to the newline that precedes that line.
         let (mut breaks, mut end, mut block) = (self.reader.lines_held() + 1, self.read, [0; 8 << 10]);
         while breaks > 1 || end < self.read {
             let start = end.saturating_sub(block.len() as u64).max(self.whole.offset);
@@ -91,19 +92,19 @@ impl Open {
     }
 }
 
-/// A name that is followed.
+/// Follows one path.
 pub(super) struct Follower {
     path: PathBuf,
     reading: Reading,
     place: Arc<Place>,
-    /// The newest last.
+    /// The open files, newest last.
     open: Vec<Open>,
     batcher: Batcher,
     consumed: u64,
-    /// The positions that were handed over last, and how often a file has begun anew under the name.
+    /// The most recently queued positions. `generation` counts how often the file at the path was replaced or truncated.
     state: Vec<u8>,
     generation: u64,
-    /// What was said last of trouble.
+    /// The last error reported, to avoid repeating it.
     trouble: Option<String>,
 }
 
@@ -114,7 +115,7 @@ impl Follower {
         Self { path: path.to_owned(), reading, place, open, batcher, consumed: 0, state, generation: 0, trouble: None }
     }
 
-    /// Follows until nobody sends any more.
+    /// Follows the path until the sender stops.
     pub(super) fn run(mut self) {
         self.resume();
         if !self.open.is_empty() {
@@ -124,7 +125,7 @@ impl Follower {
             let turned = self.turn();
             let goes_on = match turned {
                 Ok(goes_on) => goes_on,
-                Err(error) => self.say(format!("cannot read {}: {error}; it is tried again", self.path.display())),
+                Err(error) => self.say(format!("cannot read {}: {error}; retrying", self.path.display())),
             };
             if !goes_on {
                 return self.batcher.end();
@@ -133,7 +134,7 @@ impl Follower {
         }
     }
 
-    /// Says what is in the way, once.
+    /// Reports an error unless it repeats the previous one.
     fn say(&mut self, trouble: String) -> bool {
         if self.trouble.as_ref() == Some(&trouble) {
             return true;
@@ -142,7 +143,7 @@ impl Follower {
         self.batcher.tell(News::Said(trouble))
     }
 
-    /// Goes on where an earlier process was, also in a file that has lost the name since.
+    /// Resumes from the saved checkpoint, including files that have been rotated since.
     fn resume(&mut self) {
         let folder = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         for position in self.place.load() {
@@ -157,7 +158,7 @@ impl Follower {
         }
     }
 
-    /// Looks at the name and at all files once. `false`: nobody sends any more.
+    /// Polls the path and every open file once. Returns false if the sender has stopped.
     fn turn(&mut self) -> io::Result<bool> {
         let looked = self.look_at_name();
         let last = self.open.len().saturating_sub(1);
@@ -190,11 +191,11 @@ impl Follower {
         looked.map(|()| goes_on)
     }
 
-    /// Opens the file that the name means now, where that is another one or was written anew.
+    /// Opens the file at the path if it is a different file or has been truncated.
     fn look_at_name(&mut self) -> io::Result<()> {
         let file = match File::open(&self.path) {
             Ok(file) => file,
-            // It was moved away, and the next one is not there yet.
+            // The file was rotated away and its successor does not exist yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !self.open.is_empty() => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -205,14 +206,14 @@ impl Follower {
             return Ok(());
         }
         self.generation += u64::from(!self.open.is_empty());
-        // What was cut or written anew has nothing left to read, but its reader may still hold a record.
+        // A truncated or rewritten file has nothing left to read, but its reader may still hold a record.
         let mut open = Open::new(file, &self.reading, &self.path, None)?;
         for mut cut in self.open.extract_if(.., |open| !open.seen.is_in(&open.file).unwrap_or(false)) {
             cut.reader.end();
             if !self.batcher.take_all(&mut cut.reader) {
                 break;
             }
-            // The writer of a table does not repeat its header when the file is truncated under it.
+            // A program that writes a table does not repeat the header when its file is truncated.
             if open.file.metadata().is_ok_and(|metadata| cut.seen.may_be_in(&metadata)) {
                 open.reader.resume_after(cut.reader, true);
             }
@@ -221,7 +222,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Takes what a file has given. `false`: nobody sends any more.
+    /// Moves the parsed records of file `at` into the batch. Returns false if the sender has stopped.
     fn take(&mut self, at: usize) -> bool {
         let open = &mut self.open[at];
         if !self.batcher.take_all(&mut open.reader) {
@@ -237,11 +238,11 @@ impl Follower {
         !self.batcher.is_full() || self.hand_over()
     }
 
-    /// Takes the last line of a file that lost its name, though it has no end.
+    /// Sends the last line of a rotated file, even if it has no newline.
     fn take_rest(&mut self, at: usize) -> io::Result<bool> {
         let open = &mut self.open[at];
         let length = open.file.seek(SeekFrom::End(0))?;
-        // Nobody will end what has begun.
+        // The partial record will never be completed.
         open.reader.end();
         if !self.batcher.take_all(&mut open.reader) {
             return Ok(false);
@@ -259,8 +260,8 @@ impl Follower {
         encode(&self.open.iter().map(|open| open.whole.clone()).collect::<Vec<_>>())
     }
 
-    /// Ties the next key to the positions that a restart would load, so that a batch which was stored just before a crash is recognized.
-    /// A file that is cut and written anew comes to the same positions again, in a later generation.
+    /// Derives the next idempotency key from the positions that a restart would load, so that a batch stored just before a crash is
+    /// deduplicated. Includes the generation, because a truncated and rewritten file can reach the same positions again.
     fn continue_at(&mut self, state: Vec<u8>) {
         if state != self.state {
             self.batcher.keys.continue_at(&[&state[..], &self.generation.to_le_bytes()].concat());

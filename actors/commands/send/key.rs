@@ -1,7 +1,7 @@
-//! The idempotency keys of the batches of one input.
+//! Idempotency keys for the batches of one input.
 //!
-//! A key covers the batch and all that came before it in the input. So equal batches at different positions are all stored, and a file
-//! that is sent again is not. A record without a time gets the time of sending, which makes its batch and its key new in each run.
+//! A key hashes the batch and everything before it in the input. So identical batches at different positions are all stored, but a file
+//! that is sent again is deduplicated. A record without a timestamp gets the current time, so its batch has a new key on every run.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-/// The inputs of one run, by their first batch. Two files that begin alike are different inputs all the same.
+/// The inputs of one run, indexed by the hash of their first batch. Distinguishes files that start identically.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inputs(Arc<Mutex<BTreeMap<u128, Vec<PathBuf>>>>);
 
 impl Inputs {
-    /// How many other files of this run began with this batch before this one did.
+    /// Returns how many other files in this run started with the same batch before this one.
     fn rank(&self, path: &Path, first: u128) -> usize {
         let mut inputs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let alike = inputs.entry(first).or_default();
@@ -28,9 +28,9 @@ impl Inputs {
 #[derive(Debug)]
 pub(super) struct Keys {
     path: PathBuf,
-    /// `None` once the first batch has its key.
+    /// `None` once the first key has been generated.
     inputs: Option<Inputs>,
-    /// Stands for all that came before the next batch.
+    /// A hash of everything before the next batch.
     position: u128,
 }
 
@@ -39,12 +39,12 @@ impl Keys {
         Self { path: path.canonicalize().unwrap_or_else(|_| path.to_owned()), inputs: Some(inputs), position: 0 }
     }
 
-    /// Names the position of the next batch by something that a later run can know too, without reading what came before.
+    /// Replaces the running hash with one of `position`, which a later run can reproduce without rereading the input.
     pub(super) fn continue_at(&mut self, position: &[u8]) {
         (self.inputs, self.position) = (None, xxh3_128(position));
     }
 
-    /// The key of the next batch.
+    /// Returns the key for the next batch.
     pub(super) fn next(&mut self, body: &[u8]) -> String {
         if let Some(inputs) = self.inputs.take() {
             self.position = inputs.rank(&self.path, xxh3_128(body)) as u128;
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_batches_have_different_keys_and_a_second_run_has_the_same_ones() {
+    fn identical_batches_have_distinct_keys_that_are_stable_across_runs() {
         let run = |names: [&str; 2]| {
             let inputs = Inputs::default();
             let of = |name| {

@@ -1,7 +1,7 @@
-//! `millpond send`: files, standard input or growing files to the push API, in batches of about 1 MiB.
+//! `millpond send`: sends files, standard input or growing files to the push API in batches of about 1 MiB.
 //!
-//! Reading and encoding run on threads; batches travel one after the other, so the order of a file is the order of its
-//! stream. A batch that was not confirmed is sent again under the same key, so a node stores it once.
+//! Reading and encoding run on threads. Batches are sent one at a time, so a stream keeps the order of its file. An unacknowledged batch is
+//! retried with the same idempotency key, so it is stored only once.
 
 mod batch;
 mod dates;
@@ -39,59 +39,63 @@ use self::place::Place;
 use self::reading::{Reading, regular_file};
 use super::{RecordsArgs, counted, human_bytes, label_argument};
 
-/// Batches read ahead of the one on its way.
+/// Number of batches to read ahead of the one in flight.
 const BATCHES_AHEAD_MAX: usize = 2;
-/// Pieces of a file read ahead of the one that lines are made of.
+/// Number of chunks to read ahead of the one being parsed.
 const PIECES_AHEAD_MAX: usize = 4;
-/// Who waits longer for one batch is told why nothing moves.
+/// Print a notice if a batch takes longer than this.
 const QUIET_FOR: Duration = Duration::from_secs(3);
-/// Time for one attempt; a node answers 504 before.
+/// Timeout for one attempt. A node responds with 504 before it expires.
 const ATTEMPT: Duration = Duration::from_secs(15);
-/// With `--follow`, the wait before a batch is sent again that had a stream beyond the tenant's limit.
+/// With `--follow`, the delay before retrying a batch that exceeded the tenant's stream limit.
 const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// Send log lines from files or standard input
 #[derive(ClapArgs, Debug)]
-#[command(after_help = "\
-Examples:
-  millpond send /var/log/syslog                          a file; label service_name=syslog
-  millpond send --label service_name=api app.log.zst     gzip, zstd, xz and bzip2 are inflated
+#[command(after_help = r#"Examples:
+  millpond send /var/log/syslog                        send a file, labelled service_name=syslog
+  millpond send --label service_name=api app.log.zst   gzip, zstd, xz and bzip2 are decompressed
   journalctl -o json -f | millpond send --label service_name=journal
-  millpond send --follow /var/log/nginx/access.log       keep sending what is appended, across rotation
-  millpond send events.ndjson                            JSON objects with a time, a message, a level, ...
-  millpond send --timezone Asia/Shanghai pg.log          a file from a machine in another zone
-  millpond send --multiline '^\\d{4}-' app.log            a record starts at each line that starts with a year
+  millpond send --follow /var/log/nginx/access.log     follow a file, including across log rotation
+  millpond send events.ndjson                          JSON objects with a time, message, level, ...
+  millpond send --timezone Asia/Shanghai pg.log        a file from a host in another time zone
+  millpond send --multiline '^\d{4}-' app.log          each line that starts with a year begins a record
 
-The format is detected from the content: JSON, CSV, W3C logs, syslog, Docker and Kubernetes logs, or lines of text. A record keeps its own
-time, and gets the time of sending if it has none. A stack trace is one record. Of a JSON object or a CSV row, the service, `host`, `level`
-and the members of `labels` become labels, and the rest become fields. Fields that do not fit move into the line. A line that is too long
-is stored cut, with the field `truncated`. A time in the future or in 1970 is replaced, and stays in `original_timestamp`.
+The format is detected from the content: JSON, CSV, W3C logs, syslog, Docker and Kubernetes logs, or plain text. A stack trace
+is stored as one record. In a JSON object or CSV row, the service, `host`, `level` and the members of `labels` become labels,
+and everything else becomes fields. Fields that do not fit are moved into the line. An overlong line is truncated and gets the
+field `truncated`.
 
-If every record has a time, the same input is stored once however often it is sent within a day; --no-dedup turns that off. A batch of
-about 1 MiB is stored again if it has changed, as the last one of a file that grew, or if one of its records has no time.
+A record keeps its own timestamp, or gets the current time if it has none. A timestamp in the future or in 1970 is replaced, and
+the original is kept in `original_timestamp`.
 
---follow keeps in a small file how far each file is stored, so a restart goes on there. Deleting that file sends everything again.
-If a stream is beyond the tenant's limit, it waits until there is room.
+If every record has a timestamp, sending the same input again within a day stores nothing new; --no-dedup disables this.
+Deduplication works on batches of about 1 MiB. A batch is stored again if it has changed, like the last batch of a file that
+has grown, or if any of its records has no timestamp.
 
-Exit codes: 0 everything is stored on a majority; 1 something was refused, cut or not confirmed; 2 wrong usage.")]
+--follow saves its position in each file to a checkpoint file and resumes there after a restart. Delete the checkpoint to send
+everything again. If a stream exceeds the tenant's stream limit, --follow waits until the stream is accepted.
+
+Exit codes: 0 all records are stored on a majority of replicas, 1 some were rejected, truncated or not acknowledged, 2 usage
+error."#)]
 pub(crate) struct Args {
-    /// Files to send; `-` or none is standard input
+    /// Files to send; if omitted or `-`, reads standard input
     files: Vec<PathBuf>,
-    /// Keep sending what is appended to the files
+    /// Keep sending lines as they are appended to the files
     #[arg(long, short)]
     follow: bool,
-    /// Label of every line; may be given several times, and wins over what a line brings
+    /// Add a label to every record; can be repeated, and overrides a label of the same name in the input
     #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
     reading: Reading,
-    /// Where --follow keeps how far files are stored [default: in the user's home, or where systemd says]
-    #[arg(long, value_name = "FOLDER", requires = "follow")]
+    /// Directory for the checkpoints of --follow [default: systemd's state directory, or ~/.local/state/millpond]
+    #[arg(long, value_name = "DIR", requires = "follow")]
     state: Option<PathBuf>,
-    /// Store the input even if the same input was stored before, for programs that log equal lines within a second
+    /// Store the input even if identical input was stored before, for programs that log identical lines within a second
     #[arg(long)]
     no_dedup: bool,
-    /// How long a batch is tried before it is given up; with --follow a node that is away is waited for
+    /// How long to retry a batch before failing; with --follow, retries never time out
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = moment::parse_duration)]
     patience: Duration,
     #[command(flatten)]
@@ -103,9 +107,9 @@ struct Summary {
     records: usize,
     line_bytes: usize,
     again: u32,
-    /// Records that nodes refused.
+    /// Number of records that nodes rejected.
     refused: usize,
-    /// Files, or parts of them, that could not be read.
+    /// Number of files, or parts of files, that could not be read.
     unsent: usize,
 }
 
@@ -117,7 +121,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let stdin = PathBuf::from("-");
     let files = if args.files.is_empty() { vec![stdin] } else { args.files.clone() };
     if args.follow && files.iter().any(|file| file.as_os_str() == "-") {
-        bail!("standard input is followed anyway: leave --follow out, or name files");
+        bail!("--follow requires files; standard input is always read until it ends");
     }
     for file in files.iter().filter(|file| file.as_os_str() != "-") {
         File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -131,7 +135,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     pusher.is_lenient = true;
     let mut summary = Summary::default();
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    // Sets the keys of this run apart from those of every other.
+    // A random suffix makes this run's idempotency keys unique.
     let run = if args.no_dedup { format!("-{:016x}", RandomState::new().hash_one(())) } else { String::new() };
     let interrupted = loop {
         let heard = tokio::select! {
@@ -154,10 +158,10 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         tokio::select! {
             sent = send(&mut pusher, batch, &mut summary, &bar) => sent?,
-            // SIGTERM lets a batch finish, unless that has to wait.
+            // SIGTERM lets the current batch finish, unless it is stalled.
             () = async { sleep(QUIET_FOR).await; terminate.recv().await; } => break true,
             _ = interrupt.recv() => {
-                bar.suspend(|| eprintln!("interrupted: the batch that was on its way may be stored or not"));
+                bar.suspend(|| eprintln!("interrupted: the batch in flight may or may not have been stored"));
                 break true;
             }
         }
@@ -168,7 +172,7 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     Ok(ExitCode::from(u8::from(failed)))
 }
 
-/// Reads the files on threads: one after the other, or each by itself where they are followed.
+/// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
 fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     let (sender, news) = mpsc::channel(BATCHES_AHEAD_MAX);
     let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), Inputs::default());
@@ -187,7 +191,7 @@ fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
     news
 }
 
-/// Sends a batch until a node answers, and says so if that takes long.
+/// Sends a batch with retries, and prints a notice if it is slow.
 async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<Acknowledged, PushError> {
     let patience = pusher.patience;
     let mut pushing = std::pin::pin!(pusher.push_as(Some(&batch.key), &batch.body));
@@ -195,17 +199,17 @@ async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<A
         Ok(pushed) => pushed,
         Err(_) => {
             let until = match patience {
-                Duration::MAX => "until a node stores it".to_owned(),
+                Duration::MAX => "until it is stored".to_owned(),
                 patience => format!("for {} s (--patience)", patience.as_secs()),
             };
             let waited = QUIET_FOR.as_secs();
-            bar.suspend(|| eprintln!("not stored within {waited} s, tried again and again {until}"));
+            bar.suspend(|| eprintln!("batch not stored after {waited} s; retrying {until}"));
             pushing.await
         }
     }
 }
 
-/// The node's response, if it refused records for their streams.
+/// Returns the response text if the node rejected records because of the stream limit.
 fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
     let Err(PushError::Refused { text, .. }) = pushed else { return None };
     text.contains("new streams refused").then_some(text)
@@ -213,9 +217,9 @@ fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
 
 async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
     let mut pushed = push(pusher, &batch, bar).await;
-    // The saved position must not move past records that can still be stored. A retry adds only the streams that were refused.
+    // The checkpoint must not move past records that can still be stored. A retry adds only the rejected streams.
     if let Some(text) = excess_streams(&pushed).filter(|_| batch.reached.is_some()) {
-        bar.suspend(|| eprintln!("{text}\nwaiting until the tenant has room for these streams"));
+        bar.suspend(|| eprintln!("{text}\nwaiting until the tenant's stream limit allows these streams"));
         while excess_streams(&pushed).is_some() {
             sleep(STREAM_LIMIT_WAIT).await;
             pushed = push(pusher, &batch, bar).await;
@@ -228,8 +232,8 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
             summary.again += acknowledged.attempts - 1;
         }
         Err(PushError::Refused { status, text }) if status == StatusCode::BAD_REQUEST => {
-            bar.suspend(|| eprintln!("of a batch of {} records: {text}", batch.records));
-            // A node says how many it stored all the same.
+            bar.suspend(|| eprintln!("in a batch of {} records: {text}", batch.records));
+            // The error text says how many records were stored despite the error.
             let stored = text.split_once(" records stored").and_then(|(stored, _)| stored.parse().ok()).unwrap_or(0);
             summary.records += stored;
             summary.refused += batch.records.saturating_sub(stored).max(1);
@@ -239,7 +243,7 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
     if let Some(reached) = batch.reached
         && let Err(error) = reached.place.save(&reached.state)
     {
-        bar.suspend(|| eprintln!("cannot keep how far files are stored: {error}; a restart sends them again"));
+        bar.suspend(|| eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again"));
     }
     bar.inc(batch.read_bytes);
     bar.set_message(format!("{} records", summary.records));
@@ -251,7 +255,7 @@ fn report(summary: &Summary, took: Duration) {
     let rate = *line_bytes as f64 / 1e6 / took.as_secs_f64().max(1e-9);
     let bytes = human_bytes(*line_bytes as u64);
     let records = counted(*records as u64, "records");
-    eprintln!("{records}, {bytes} stored in {:.1} s ({rate:.1} MB/s), {again} sent again", took.as_secs_f64());
+    eprintln!("{records}, {bytes} stored in {:.1} s ({rate:.1} MB/s), {again} retries", took.as_secs_f64());
     if *refused > 0 {
         eprintln!("refused: {}", counted(*refused as u64, "records"));
     }
@@ -273,7 +277,7 @@ fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
     bar
 }
 
-/// Sends the lines of files one after the other.
+/// Reads the files in sequence and queues their batches.
 fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)], news: &mpsc::Sender<News>) {
     let inputs = Inputs::default();
     for file in files {
@@ -287,7 +291,9 @@ fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)],
     }
 }
 
-/// Whether anybody still sends. Reading has a thread of its own: a pipe may give one line and then nothing for long.
+/// Reads one file into batches. Returns false if the sender has stopped.
+///
+/// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
 fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Result<bool> {
     let (sender, pieces) = sync_channel(PIECES_AHEAD_MAX);
     let path = file.to_owned();
@@ -306,9 +312,9 @@ fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Resul
         }
     });
     let (mut reader, mut consumed) = (reading.reader(file), 0);
-    // A file must be cut into the same batches each time, or a second run would store it again. So only a pipe has deadlines.
+    // A file must be split into the same batches on every run, or deduplication would fail. So only a pipe uses timeouts.
     let is_pipe = regular_file(file).is_none();
-    // When the last piece came, until the pipe counts as paused.
+    // When the last chunk arrived. `None` once the pipe counts as paused.
     let mut active: Option<Instant> = None;
     loop {
         let until_pause = active.map(|since| LINGER.saturating_sub(since.elapsed()));
@@ -347,7 +353,7 @@ fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Resul
     }
 }
 
-/// Takes all that a reader has, and hands over each full batch. `false`: nobody sends any more.
+/// Moves all available records into batches and queues each full one. Returns false if the sender has stopped.
 fn drain(reader: &mut Reader, batcher: &mut Batcher, consumed: u64) -> bool {
     while batcher.fill(reader) {
         if !batcher.is_full() {
@@ -375,7 +381,7 @@ mod tests {
         drop(sender);
         let (mut records, mut bytes, mut read) = (0, 0, 0);
         while let Some(news) = news.blocking_recv() {
-            let News::Batch(batch) = news else { panic!("nothing is wrong with it") };
+            let News::Batch(batch) = news else { panic!("the input is valid, so there should be only batches") };
             records += batch.records;
             bytes += batch.line_bytes;
             read += batch.read_bytes;

@@ -1,7 +1,6 @@
-//! Where followed files are read up to, kept in a small file, so that a restart goes on there.
+//! Checkpoints for `send --follow`: the read position in each followed file, saved so that a restart can resume.
 //!
-//! A file is known by what the system numbers it with, and by the bytes before the place: a name may come to mean another file, and a
-//! file may be written anew.
+//! A file is identified by its device and inode and by the bytes before the position, because files can be rotated or rewritten.
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -10,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// Bytes before a place by which its file is known again.
+/// Number of bytes before the position that are used to recognize a file.
 const MARK_BYTES: u64 = 64;
 
-/// How far a file is read.
+/// A read position in a specific file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     device: u64,
@@ -23,18 +22,18 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// The place in an open file.
+    /// Captures the position `offset` in an open file.
     pub(super) fn of(file: &File, offset: u64) -> io::Result<Self> {
         let metadata = file.metadata()?;
         Ok(Self { device: metadata.dev(), inode: metadata.ino(), offset, mark: mark(file, offset)? })
     }
 
-    /// Whether it is in a file of this kind, which need not be opened for that.
+    /// Returns true if the device and inode match. Does not need to open the file.
     pub(super) fn may_be_in(&self, metadata: &Metadata) -> bool {
         metadata.is_file() && (metadata.dev(), metadata.ino()) == (self.device, self.inode)
     }
 
-    /// Whether this is the file, and still holds what was read of it.
+    /// Returns true if this is the same file and the bytes before the position are unchanged.
     pub(super) fn is_in(&self, file: &File) -> io::Result<bool> {
         let metadata = file.metadata()?;
         Ok(self.may_be_in(&metadata) && metadata.len() >= self.offset && mark(file, self.offset)? == self.mark)
@@ -46,18 +45,18 @@ fn mark(file: &File, offset: u64) -> io::Result<String> {
     let mut bytes = vec![0; usize::try_from(offset - from).unwrap_or(0)];
     match file.read_exact_at(&mut bytes, from) {
         Ok(()) => Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
-        // It was cut.
+        // The file was truncated.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(String::new()),
         Err(error) => Err(error),
     }
 }
 
-/// The file that keeps the positions of one followed name.
+/// The checkpoint file of one followed path.
 #[derive(Clone, Debug)]
 pub(super) struct Place(PathBuf);
 
 impl Place {
-    /// For a followed file that is sent in this way: with other labels, or elsewhere, it is another.
+    /// Returns the checkpoint file for a followed path. `way` identifies the labels and nodes, so each combination has its own checkpoint.
     pub(super) fn new(folder: &Path, file: &Path, way: &str) -> Self {
         let name = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         let hash = xxhash_rust::xxh3::xxh3_64(format!("{}\0{way}", name.display()).as_bytes());
@@ -65,12 +64,12 @@ impl Place {
         Self(folder.join(format!("{stem}-{hash:016x}.json")))
     }
 
-    /// What was kept; nothing where there is none, or none that can be read.
+    /// Returns the saved positions, or none if the checkpoint is missing or unreadable.
     pub(super) fn load(&self) -> Vec<Position> {
         fs::read(&self.0).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
-    /// Keeps what [`encode`] made, whole or not at all.
+    /// Atomically saves the output of [`encode`].
     pub(super) fn save(&self, state: &[u8]) -> io::Result<()> {
         let new = self.0.with_extension("new");
         if let Some(folder) = self.0.parent() {
@@ -85,7 +84,7 @@ pub(super) fn encode(positions: &[Position]) -> Vec<u8> {
     serde_json::to_vec(positions).expect("plain data always encodes")
 }
 
-/// Where places are kept unless somebody says: where systemd gives a service room, else in the home of the user.
+/// Returns the default checkpoint directory: under systemd's state directory if set, otherwise under the user's.
 pub(super) fn folder() -> PathBuf {
     let of = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let home = || Some(of("HOME")?.join(".local/state"));
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_known_by_what_was_read_of_it() {
+    fn a_file_is_recognized_by_the_bytes_before_the_position() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("app.log");
         fs::write(&path, "one\ntwo\n").unwrap();
@@ -110,10 +109,10 @@ mod tests {
         let is_in = || position.is_in(&File::open(&path).unwrap()).unwrap();
         assert!(is_in());
         fs::write(&path, "ONE\ntwo\nthree\n").unwrap();
-        assert!(!is_in(), "it was written anew");
+        assert!(!is_in(), "the file was rewritten");
         fs::write(&path, "one\n").unwrap();
         assert!(is_in());
         fs::write(&path, "on").unwrap();
-        assert!(!is_in(), "it was cut");
+        assert!(!is_in(), "the file was truncated");
     }
 }

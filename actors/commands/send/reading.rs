@@ -1,4 +1,4 @@
-//! The flags that say how `send` reads its input.
+//! The flags that control how `send` parses its input.
 
 use std::path::Path;
 
@@ -21,38 +21,38 @@ enum Order {
 
 #[derive(ClapArgs, Clone, Debug, Default)]
 pub(super) struct Reading {
-    /// How lines are read
+    /// Input format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
-    /// A line that matches starts a record, and other lines continue it; `off` joins nothing [default: join stack traces]
+    /// Regex for the first line of a record; other lines are appended to it. `off` disables joining [default: join stack traces]
     #[arg(long, value_name = "REGEX|off")]
     multiline: Option<Multiline>,
-    /// The zone of times that name none, such as Europe/Berlin, UTC or +08:00 [default: this machine's]
+    /// Time zone of timestamps that have none, such as Europe/Berlin, UTC or +08:00 [default: the local zone]
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     timezone: Option<Zone>,
-    /// The order of day and month in dates such as 01/02/2026 [default: what the other dates of the file show]
+    /// Order of day and month in dates such as 01/02/2026 [default: inferred from the other dates in the input]
     #[arg(long, value_enum, value_name = "ORDER")]
     date_order: Option<Order>,
 }
 
-/// The path under which an input can be opened again, if it is a regular file.
+/// Returns a path for reopening the input, if it is a regular file.
 pub(super) fn regular_file(input: &Path) -> Option<&Path> {
     let path = if input.as_os_str() == "-" { Path::new("/dev/stdin") } else { input };
     path.metadata().is_ok_and(|metadata| metadata.is_file()).then_some(path)
 }
 
 impl Reading {
-    /// Says why these flags do not go together.
+    /// Returns an error message if the flags conflict.
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let conflicts = self.format == Format::Plain && matches!(self.multiline, Some(Multiline::Start(_)));
-        conflicts.then_some("--format plain never joins lines: leave out --format or --multiline")
+        conflicts.then_some("--format plain never joins lines: omit --format or --multiline")
     }
 
     fn moment(&self) -> Moment {
         self.timezone.clone().map_or_else(|| input::local_moment(now()), |zone| Moment { now: now(), zone })
     }
 
-    /// A reader at the start of a file.
+    /// Returns a reader positioned at the start of a file.
     pub(super) fn reader(&self, file: &Path) -> Reader {
         let name = file.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
         let is_table = self.format == Format::Csv || name.split('.').skip(1).any(|part| matches!(part, "csv" | "tsv"));
