@@ -1,10 +1,10 @@
-//! The tokens and the limits of tenants in a backup: the member `access` of its manifest.
+//! The tokens and tenant limits in a backup, stored as the `access` member of its manifest.
 //!
 //! ```text
 //! "access": {
-//!   "tenants": { NAME: { "rate_bytes", "burst_bytes", "streams", "queries", "tails", "retention_seconds" (each or null) }, ... }
+//!   "tenants": { NAME: { "rate_bytes", "burst_bytes", "streams", "queries", "tails", "retention_seconds" (each may be null) }, ... }
 //!   "tokens": [{
-//!     "sha256":  of the token, 64 hexadecimal digits; the token itself is in no backup
+//!     "sha256":  the token's hash, 64 hexadecimal digits; a backup never contains the token itself
 //!     "name"     "grant": { "roles", "tenants", "matchers": [{ "name", "op", "value" }, ...] }
 //!     "created", "expires" (or null): nanoseconds since the Unix epoch
 //!   }, ...]
@@ -19,34 +19,32 @@ use super::BackupError;
 use super::manifest::read_body;
 use crate::access::{Access, TenantLimits, Token, TokenHash};
 
-/// Who could do what in the cluster that was backed up, and how much.
+/// The tokens and tenant limits of the cluster that was backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessEntry {
-    /// The tenants that had limits.
+    /// The limits of each tenant that had any.
     pub tenants: BTreeMap<String, TenantLimits>,
-    /// The tokens, by name.
+    /// Sorted by name.
     pub tokens: Vec<TokenEntry>,
 }
 
-/// One token of a backup.
+/// A token in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenEntry {
-    /// By what it is recognized.
     #[serde(with = "hex")]
     pub sha256: TokenHash,
-    /// Its name and what it allows.
     #[serde(flatten)]
     pub token: Token,
 }
 
-/// What a restore does about the limits of tenants. Limits that were set in the new cluster are newer than the backup, so they stay.
+/// The changes that a restore makes to tenant limits. Limits already set in the new cluster are newer than the backup and are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitsPlan {
-    /// The limits to set. It includes those that are equal already: an interrupted restore may not have seen them on every node.
+    /// The limits to set. Includes those that are already equal, because an interrupted restore may not have confirmed them on every node.
     pub set: BTreeMap<String, TenantLimits>,
-    /// The tenants that keep other limits.
+    /// The tenants that keep their current, different limits.
     pub kept: Vec<String>,
-    /// Those of them whose retention differs, so that other records would be shown than before.
+    /// The subset of `kept` whose retention differs from the backup, which changes the records that are visible.
     pub other_retention: Vec<String>,
 }
 
@@ -60,10 +58,10 @@ impl From<&Access> for AccessEntry {
 }
 
 impl AccessEntry {
-    /// Reads it from the bytes of a manifest; `None` if the build that wrote them did not save it.
+    /// Decodes the `access` member of a manifest. Returns `None` if the version that wrote the manifest did not save it.
     ///
     /// # Errors
-    /// The manifest is damaged, or of another version.
+    /// Fails if the manifest is damaged or has an unsupported version.
     pub fn decode(id: &str, manifest: &[u8]) -> Result<Option<Self>, BackupError> {
         #[derive(Deserialize)]
         struct Body {
@@ -72,7 +70,7 @@ impl AccessEntry {
         Ok(read_body::<Body>(id, manifest)?.access)
     }
 
-    /// What to do in a cluster whose tenants have these limits.
+    /// Plans the restore of limits into a cluster whose current limits are `present`.
     #[must_use]
     pub fn plan_limits(&self, present: &BTreeMap<String, TenantLimits>) -> LimitsPlan {
         let mut plan = LimitsPlan::default();
@@ -90,7 +88,7 @@ impl AccessEntry {
     }
 }
 
-/// A hash as 64 hexadecimal digits.
+/// Serializes a hash as 64 hexadecimal digits.
 mod hex {
     use serde::de::{Deserialize, Deserializer, Error};
     use serde::ser::Serializer;

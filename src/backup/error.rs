@@ -1,4 +1,4 @@
-//! What can be wrong with what lies in an object store, or with a request to restore it.
+//! Errors in backup objects, restore requests and backup messages.
 
 use thiserror::Error;
 
@@ -7,61 +7,50 @@ use crate::class::Class;
 use crate::storage::segment::SegmentError;
 use crate::versioned::VersionedError;
 
-/// An error of the `backup` room.
 #[derive(Debug, Error)]
 pub enum BackupError {
-    /// The object is not what was written.
+    /// An object is corrupt.
     #[error("{name} is damaged: {what}")]
     Damaged {
-        /// The object's name below the prefix.
+        /// The object's name, relative to the prefix.
         name: String,
-        /// What does not fit.
         what: String,
     },
-    /// Written by a newer version.
-    #[error("{name} has version {found}; this version reads {known}: use a newer millpond")]
+    /// An object was written by a newer version.
+    #[error("{name} has format version {found}, but this build reads version {known}: use a newer millpond")]
     Version {
-        /// The object's name below the prefix.
         name: String,
-        /// The version found.
         found: u64,
-        /// The version that can be read.
         known: u64,
     },
-    /// A segment does not open, or one of its blocks is not what was written.
+    /// A segment cannot be opened, or one of its blocks fails its checksum.
     #[error("{name}: {source}")]
     Segment {
-        /// The object's name below the prefix.
         name: String,
-        /// What is wrong.
         source: SegmentError,
     },
-    /// A block does not decode.
+    /// A block cannot be decoded.
     #[error("{name} is damaged in block {block}: {source}")]
     Block {
-        /// The object's name below the prefix.
         name: String,
-        /// Which block, from 0.
+        /// The block's index, starting at 0.
         block: usize,
-        /// What is wrong.
         source: BlockError,
     },
-    /// The body of a request to restore is not one.
-    #[error("not a request to restore: {0}")]
+    #[error("invalid restore request: {0}")]
     Request(&'static str),
-    /// A message between nodes about a backup does not decode.
-    #[error("a message about a backup does not decode: {0}")]
+    #[error("cannot decode a backup message from a peer: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
-    /// A node of another version.
-    #[error("a message about a backup has version {found:?}: run one version on all nodes")]
+    /// A peer sent a message with an unsupported version.
+    #[error("a backup message has unsupported version {found:?}: run the same version on all nodes")]
     Message {
-        /// The version in the message; none where it is empty.
+        /// `None` if the message is empty.
         found: Option<u8>,
     },
 }
 
 impl BackupError {
-    /// What was stored wrong stays wrong.
+    /// Returns the error class. Retrying never helps with these errors.
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {

@@ -1,4 +1,4 @@
-//! Which backups a schedule gives up, and which files nobody needs any more.
+//! Decides which scheduled backups to retire and which objects to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,39 +7,37 @@ use super::Manifest;
 use crate::id::ClusterId;
 use crate::limits::BACKUP_SAFETY;
 
-/// A retired manifest, and how long ago it was retired.
 #[derive(Clone, Debug)]
 pub struct Dated {
-    /// The manifest.
     pub manifest: Manifest,
-    /// Since it was put under `retired/`.
+    /// The time since the manifest was written to `retired/`.
     pub age: Duration,
 }
 
-/// Everything below a prefix.
+/// A listing of the manifests and segments in a backup store.
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue {
-    /// The backups there are, of all clusters.
+    /// The live backups of all clusters.
     pub live: Vec<Manifest>,
-    /// Those that were given up.
     pub retired: Vec<Dated>,
-    /// The objects of `segments/`, and how long ago each was written.
+    /// The age of each object in `segments/`.
     pub files: BTreeMap<String, Duration>,
 }
 
-/// What is to be removed, in this order.
+/// The cleanup steps, to be applied in field order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expiry {
-    /// Backups that become retired.
+    /// The ids of the backups to retire.
     pub retire: Vec<String>,
-    /// Objects of `segments/` that go.
+    /// The objects to delete from `segments/`.
     pub files: Vec<String>,
-    /// Retired manifests that go, after the files: what they named is not forgotten before it is removed.
+    /// The retired manifests to delete. They are deleted last, so that they outlive the objects that they reference.
     pub forget: Vec<String>,
 }
 
-/// What to remove so that the newest `keep` backups of a cluster stay; those of others are left alone. A manifest that
-/// cannot be read must not be left out of the catalogue: nothing may be removed while it is unknown what it names.
+/// Plans the cleanup that keeps the newest `keep` backups of a cluster. Backups of other clusters are not affected.
+///
+/// The catalogue must include every manifest. If one is unreadable, its references are unknown and nothing may be deleted.
 #[must_use]
 pub fn expire(catalogue: &Catalogue, cluster: ClusterId, keep: usize) -> Expiry {
     let mut own: Vec<&str> = catalogue.live.iter().filter(|m| m.cluster() == cluster).map(|m| m.id.as_str()).collect();

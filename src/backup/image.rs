@@ -1,4 +1,4 @@
-//! A segment in memory, as an object store gave it back: its records, or what is wrong with it.
+//! Verifies and decodes a segment that was downloaded from an object store into memory.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::id::ShardId;
 use crate::storage::disk::{Disk, DiskFile, OpenMode};
 use crate::storage::segment::Segment;
 
-/// A segment whose length, hash, index and digest of the index are those of its manifest.
+/// An in-memory segment whose length, hash, index and recorded digest match its manifest entry.
 #[derive(Debug)]
 pub struct SegmentImage {
     name: String,
@@ -22,28 +22,28 @@ pub struct SegmentImage {
 }
 
 impl SegmentImage {
-    /// Opens the bytes of an object. Blocks are verified as they are read.
+    /// Opens a downloaded segment. Blocks are verified when they are read.
     ///
     /// # Errors
-    /// The bytes are not those of the segment.
+    /// Fails if the bytes do not match `entry`.
     pub fn open(shard: ShardId, entry: &SegmentEntry, bytes: Bytes) -> Result<Self, BackupError> {
         let name = format!("segments/{}", entry.object());
         let damaged = |what: String| BackupError::Damaged { name: name.clone(), what };
         if bytes.len() as u64 != entry.bytes {
-            return Err(damaged(format!("it has {} bytes, {} were written", bytes.len(), entry.bytes)));
+            return Err(damaged(format!("it has {} bytes, expected {}", bytes.len(), entry.bytes)));
         }
         if xxh3_128(&bytes) != entry.hash {
-            return Err(damaged("its hash is not the one in its name".to_owned()));
+            return Err(damaged("its hash does not match its name".to_owned()));
         }
         let segment = Segment::open(&OneFile(bytes), shard, &entry.meta())
             .map_err(|source| BackupError::Segment { name: name.clone(), source })?;
         Ok(Self { name, digest: entry.digest, segment })
     }
 
-    /// The records of every block, in the order of the file.
+    /// Decodes the records of every block, in file order.
     ///
     /// # Errors
-    /// A block does not decode, or the records are others than those that were sealed.
+    /// Fails if a block cannot be decoded or the records do not match the segment's digest.
     pub fn rows(&self) -> Result<Vec<Rows>, BackupError> {
         let mut rows = Vec::with_capacity(self.segment.blocks().len());
         let mut digest = 0_u128;
@@ -58,12 +58,12 @@ impl SegmentImage {
         if digest == self.digest {
             return Ok(rows);
         }
-        let what = "its records are others than those that were sealed".to_owned();
+        let what = "its records do not match the digest in the manifest".to_owned();
         Err(BackupError::Damaged { name: self.name.clone(), what })
     }
 }
 
-/// A disk that holds one file, under whatever name it is asked for, and cannot be written to.
+/// A read-only disk that returns the same file for every path.
 #[derive(Clone, Debug)]
 struct OneFile(Bytes);
 

@@ -1,32 +1,32 @@
 //! The manifest of a backup: `backups/<id>.json`, two lines of JSON.
 //!
 //! ```text
-//! {"millpond_backup": 2, "bytes": LENGTH, "xxh3_128": "SUM"}      of the second line, its end of line left out
+//! {"millpond_backup": 2, "bytes": LENGTH, "xxh3_128": "SUM"}      length and checksum of the second line, without its newline
 //! {
-//!   "id":       the name of the object without its ending: time in UTC, a hyphen, eight hexadecimal digits
-//!   "cluster":  32 hexadecimal digits          "name": the cluster's name, for people
-//!   "version":  of the millpond that wrote it  "node": the node that did
+//!   "id":       the object's name without its extension: UTC time, a hyphen, eight hexadecimal digits
+//!   "cluster":  32 hexadecimal digits          "name": the cluster's human-readable name
+//!   "version":  the writer's millpond version  "node": the writer's node id
 //!   "began", "ended": nanoseconds since the Unix epoch
-//!   "retention": {        how long the cluster kept records, by the file of the node that wrote this
-//!     "age", "bytes":     as the cluster file writes them, or null
+//!   "retention": {        the retention settings in the writer's cluster file
+//!     "age", "bytes":     in the syntax of the cluster file, or null
 //!     "rules": [{ "selector", "age", "tenant" (or null) }, ...]
 //!   }
 //!   "shards": [{
-//!     "shard": its number   "index", "term": the last entry in the snapshot
+//!     "shard": the shard number   "index", "term": the last Raft entry in the snapshot
 //!     "segments": [{
 //!       "from", "to":         offsets of the first and the last record
-//!       "bytes", "hash":      of the object; the hash xxh3-128, 32 hexadecimal digits
-//!       "digest":             sum of the digests of the records, 32 hexadecimal digits
+//!       "bytes", "hash":      the object's length and its xxh3-128, 32 hexadecimal digits
+//!       "digest":             sum of the records' digests, 32 hexadecimal digits
 //!       "earliest", "latest": timestamps in nanoseconds since the Unix epoch
-//!       "raw_bytes":          bytes of lines and metadata as users sent them
-//!     }, ... in order of offsets]
-//!   }, ... by number]
-//!   "access": tokens and limits of tenants, see `access.rs`
+//!       "raw_bytes":          uncompressed size of lines and metadata
+//!     }, ... in offset order]
+//!   }, ... in shard order]
+//!   "access": tokens and tenant limits, see `access.rs`
 //! }
 //! ```
 //!
-//! Every shard of the cluster is in it, also one without a segment. Version 1 has no retention; it is not written any
-//! more. Builds before 0.2.0 write no `access`, and ignore it when they read.
+//! The manifest lists every shard, including those without segments. Version 1 has no retention; it is read but not written. Builds before
+//! 0.2.0 do not write `access` and ignore it when reading.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -39,90 +39,88 @@ use crate::id::{ClusterId, Index, Offset, ShardId, Term};
 use crate::limits::{BACKUP_MANIFEST_BYTES_MAX, SHARDS_MAX};
 
 const VERSION: u64 = 2;
-/// Without the retention.
+/// The format without retention settings.
 const VERSION_1: u64 = 1;
 
-/// A whole backup.
+/// The manifest of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Its name; ids sort by the time at which backups began.
+    /// Ids sort by start time.
     pub id: String,
-    /// The cluster that was backed up.
     #[serde(with = "hex")]
     pub cluster: u128,
-    /// That cluster's name.
+    /// The cluster's name.
     pub name: String,
-    /// The version of millpond that wrote it.
+    /// The millpond version that wrote the backup.
     pub version: String,
-    /// The node that wrote it.
+    /// The node that wrote the backup.
     pub node: u64,
-    /// When it began: everything acknowledged before is in it. Nanoseconds since the Unix epoch.
+    /// The start time, in nanoseconds since the Unix epoch. The backup contains every record acknowledged before it.
     pub began: i64,
-    /// When its last segment was there.
+    /// The time at which the last segment was stored.
     pub ended: i64,
-    /// How long the cluster kept records; `None` where a version wrote it that did not say so.
+    /// The cluster's retention settings. `None` in version 1 manifests.
     #[serde(default)]
     pub retention: Option<RetentionEntry>,
-    /// Every shard, by number.
+    /// All shards, in shard order.
     pub shards: Vec<ShardEntry>,
 }
 
-/// How long a cluster keeps records, each value as the cluster file writes it. By default for ever.
+/// A cluster's retention settings, in the syntax of the cluster file. The default keeps records forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionEntry {
-    /// Older records go.
+    /// Records older than this are deleted.
     pub age: Option<String>,
-    /// The oldest records go past so many sealed bytes.
+    /// The oldest records are deleted once sealed data exceeds this size.
     pub bytes: Option<String>,
-    /// Streams whose records are hidden sooner.
+    /// Rules that hide the records of some streams sooner.
     #[serde(default)]
     pub rules: Vec<RuleEntry>,
 }
 
-/// How long the records of some streams are shown.
+/// A retention rule for a set of streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleEntry {
-    /// Which streams, in LogQL.
+    /// A LogQL stream selector.
     pub selector: String,
-    /// How old a record may be that is shown.
+    /// The maximum age of visible records.
     pub age: String,
-    /// Whose streams; everyone's where it is not said.
+    /// The tenant that the rule applies to, or `None` for all tenants.
     pub tenant: Option<String>,
 }
 
 /// One shard of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardEntry {
-    /// Which.
     pub shard: u32,
-    /// The last entry in its snapshot; zero for a shard that has none.
+    /// The index of the last Raft entry in the snapshot, or zero if the shard has no snapshot.
     pub index: u64,
-    /// That entry's term.
+    /// The term of that entry.
     pub term: u64,
-    /// Its segments, in order of offsets.
+    /// In offset order.
     pub segments: Vec<SegmentEntry>,
 }
 
 /// One segment of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentEntry {
-    /// The offset of its first record.
+    /// The offset of the first record.
     pub from: u64,
-    /// The offset of its last record.
+    /// The offset of the last record.
     pub to: u64,
-    /// Length of the object.
+    /// The object's length.
     pub bytes: u64,
-    /// xxh3-128 of the object.
+    /// The object's xxh3-128.
     #[serde(with = "hex")]
     pub hash: u128,
-    /// Sum of the digests of its records: the same whatever bytes they are encoded to.
+    /// The sum of the records' digests, which does not depend on how they are encoded.
     #[serde(with = "hex")]
     pub digest: u128,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub earliest: i64,
-    /// The latest.
+    /// The latest timestamp.
     pub latest: i64,
-    /// Bytes of lines and metadata.
+    /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
 }
 
@@ -142,13 +140,13 @@ impl From<&SegmentMeta> for SegmentEntry {
 }
 
 impl SegmentEntry {
-    /// The object that holds it, by its name below `segments/`.
+    /// Returns the object's name within `segments/`.
     #[must_use]
     pub fn object(&self) -> String {
         format!("{:032x}-{}", self.hash, self.bytes)
     }
 
-    /// As the manifest of a snapshot has it.
+    /// Converts the entry to the form used in snapshots.
     #[must_use]
     pub const fn meta(&self) -> SegmentMeta {
         SegmentMeta {
@@ -165,7 +163,7 @@ impl SegmentEntry {
 }
 
 impl ShardEntry {
-    /// A shard as of the last entry of its snapshot.
+    /// Creates the entry for a shard whose snapshot ends at `position`.
     #[must_use]
     pub const fn new(shard: ShardId, position: Position, segments: Vec<SegmentEntry>) -> Self {
         let (Index(index), Term(term)) = (position.index, position.term);
@@ -181,7 +179,7 @@ struct Head {
     xxh3_128: u128,
 }
 
-/// The second line. Tokens are no part of [`Manifest`], so that listing and expiry neither parse nor hold them.
+/// The manifest's second line. Tokens are not part of [`Manifest`], so listing and expiry neither parse nor keep them.
 #[derive(Serialize)]
 struct Body<'a> {
     #[serde(flatten)]
@@ -190,18 +188,18 @@ struct Body<'a> {
     access: Option<&'a AccessEntry>,
 }
 
-/// Reads the second line of a manifest, after checking it against the first.
+/// Verifies a manifest's second line against the header, then decodes it.
 pub(super) fn read_body<T: DeserializeOwned>(id: &str, bytes: &[u8]) -> Result<T, BackupError> {
     if bytes.len() > BACKUP_MANIFEST_BYTES_MAX {
-        return Err(damaged(id, "it is longer than a manifest may be"));
+        return Err(damaged(id, "it exceeds the maximum manifest size"));
     }
     let mut lines = bytes.splitn(2, |byte| *byte == b'\n');
     let (head, body) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-    let head: Head = serde_json::from_slice(head).map_err(|_| damaged(id, "its first line is no head"))?;
+    let head: Head = serde_json::from_slice(head).map_err(|_| damaged(id, "its first line is not a valid header"))?;
     if ![VERSION, VERSION_1].contains(&head.millpond_backup) {
         return Err(BackupError::Version { name: name(id), found: head.millpond_backup, known: VERSION });
     }
-    let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is cut"))?;
+    let body = body.strip_suffix(b"\n").ok_or_else(|| damaged(id, "it is truncated"))?;
     if head.bytes != body.len() as u64 || head.xxh3_128 != xxh3_128(body) {
         return Err(damaged(id, "its checksum does not match"));
     }
@@ -217,31 +215,31 @@ fn damaged(id: &str, what: &str) -> BackupError {
 }
 
 impl Manifest {
-    /// Its bytes, without tokens and limits.
+    /// Encodes the manifest without tokens and limits.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.encode_with(None)
     }
 
-    /// Its bytes, with the tokens and limits of the cluster.
+    /// Encodes the manifest, optionally with the cluster's tokens and limits.
     ///
     /// # Panics
-    /// Never: it is plain data.
+    /// Never: plain data always serializes.
     #[must_use]
     pub fn encode_with(&self, access: Option<&AccessEntry>) -> Bytes {
-        let body = serde_json::to_vec(&Body { manifest: self, access }).expect("plain data has a form in JSON");
+        let body = serde_json::to_vec(&Body { manifest: self, access }).expect("plain data serializes to JSON");
         let head = Head { millpond_backup: VERSION, bytes: body.len() as u64, xxh3_128: xxh3_128(&body) };
-        let mut bytes = serde_json::to_vec(&head).expect("plain data has a form in JSON");
+        let mut bytes = serde_json::to_vec(&head).expect("plain data serializes to JSON");
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
         bytes.into()
     }
 
-    /// Reads the manifest that an object holds.
+    /// Decodes and validates a manifest.
     ///
     /// # Errors
-    /// It is damaged, of another version, or no manifest can be like this.
+    /// Fails if the manifest is damaged, inconsistent or has an unsupported version.
     pub fn decode(id: &str, bytes: &[u8]) -> Result<Self, BackupError> {
         let manifest: Self = read_body(id, bytes)?;
         manifest.check(id).map_err(|what| damaged(id, what))?;
@@ -260,35 +258,34 @@ impl Manifest {
                 return Err("its segments are not in order");
             }
         }
-        if self.id == id && is_backup_id(id) { Ok(()) } else { Err("it is that of another backup") }
+        if self.id == id && is_backup_id(id) { Ok(()) } else { Err("its id is invalid or does not match its name") }
     }
 
-    /// The cluster that was backed up.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
         ClusterId(self.cluster)
     }
 
-    /// Every segment, with its shard.
+    /// Returns every segment with its shard.
     pub fn segments(&self) -> impl Iterator<Item = (ShardId, &SegmentEntry)> {
         self.shards.iter().flat_map(|shard| shard.segments.iter().map(|segment| (ShardId(shard.shard), segment)))
     }
 
-    /// Bytes of all objects that it names.
+    /// Returns the total size of all referenced objects.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.segments().map(|(_, segment)| segment.bytes).sum()
     }
 
-    /// Records in all segments.
+    /// Returns the total number of records.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.segments().map(|(_, segment)| (segment.to - segment.from).saturating_add(1)).sum()
     }
 }
 
-/// The id of a backup that begins at a time, in RFC 3339 and UTC, to the millisecond; `draw` tells two of the same one apart. Ids
-/// sort by time: the last one is the newest backup.
+/// Builds a backup id from its start time, given in RFC 3339 format in UTC with milliseconds. The random value `draw` distinguishes backups
+/// that start in the same millisecond. Ids sort by time.
 #[must_use]
 pub fn backup_id(rfc3339: &str, draw: u32) -> String {
     let digits: String = rfc3339.chars().take(19).filter(|letter| letter.is_ascii_digit() || *letter == 'T').collect();
@@ -296,19 +293,19 @@ pub fn backup_id(rfc3339: &str, draw: u32) -> String {
     format!("{digits}Z-{millis:03x}{:05x}", draw & 0xf_ffff)
 }
 
-/// Whether a text can be the id of a backup.
+/// Returns whether `text` is a valid backup id.
 #[must_use]
 pub fn is_backup_id(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-/// The id of the backup whose manifest has this name below `backups/` or `retired/`; none where it is no manifest's.
+/// Returns the backup id for an object name in `backups/` or `retired/`, or `None` if it is not a manifest's name.
 #[must_use]
 pub fn manifest_id(name: &str) -> Option<&str> {
     name.strip_suffix(".json").filter(|id| is_backup_id(id))
 }
 
-/// 128 bits as 32 hexadecimal digits.
+/// Serializes 128 bits as 32 hexadecimal digits.
 pub(super) mod hex {
     use serde::de::{Deserialize, Deserializer, Error};
     use serde::ser::Serializer;

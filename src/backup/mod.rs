@@ -1,21 +1,24 @@
-//! Backups: what of a cluster lies in an object store, in which form, and what follows from that. It does not know object
-//! stores, nodes or clocks: it is handed bytes, names and times.
+//! The layout and formats of backups in an object store, and the rules for reusing and deleting objects. This module does no I/O and has no
+//! access to nodes or clocks: the caller passes in bytes, names and times.
 //!
-//! Below the prefix that a backup's URL names:
+//! The objects below the prefix of a backup URL:
 //!
 //! ```text
-//! segments/<xxh3-128, 32 hexadecimal digits>-<length in bytes>   a sealed segment, byte for byte as a replica has it
-//! backups/<id>.json                                              a manifest: a backup exists when its manifest does
-//! retired/<id>.json                                              the manifest of a backup that is given up
-//! restores/<id>-<cluster, 32 hexadecimal digits>.json            how far a restore into that cluster has come
+//! segments/<xxh3-128, 32 hexadecimal digits>-<length in bytes>   a sealed segment, identical to a replica's file
+//! backups/<id>.json                                              a manifest; a backup exists once its manifest does
+//! retired/<id>.json                                              the manifest of a retired backup
+//! restores/<id>-<cluster, 32 hexadecimal digits>.json            the progress of a restore into that cluster
 //! ```
 //!
-//! A segment is written once under the name that its content gives it, so backups share what they have in common, and
-//! a manifest is put last. What removes files and what makes backups may run at once, on several nodes and without a
-//! lock, since times are far apart: a backup that takes longer than `BACKUP_RUN_MAX` is given up; it takes a file for
-//! present only where the newest manifest of its cluster names it, or where it is younger than `BACKUP_REUSE_AGE`; and a
-//! file is removed only when no manifest, live or retired, names it and it is older than `BACKUP_SAFETY`, just as a
-//! retired manifest is. [`plan()`] and [`expire()`] hold the two halves of that rule.
+//! Segments are content-addressed and written once, so backups share common segments. The manifest is written last.
+//!
+//! Backups and cleanup may run concurrently on several nodes without a lock, because their time limits are far apart:
+//! - A backup is abandoned if it takes longer than `BACKUP_RUN_MAX`.
+//! - A backup reuses an object only if the cluster's newest manifest references it or it is younger than `BACKUP_REUSE_AGE`.
+//! - An object is deleted only if no live or retired manifest references it and it is older than `BACKUP_SAFETY`. A retired manifest is
+//!   also kept for `BACKUP_SAFETY`.
+//!
+//! [`plan()`] implements the reuse rule and [`expire()`] the deletion rule.
 
 mod access;
 mod error;

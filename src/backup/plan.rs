@@ -1,4 +1,4 @@
-//! What a backup uploads, and what it finds in the store already.
+//! Decides which segments a backup uploads and which it reuses from the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,35 +8,33 @@ use crate::entry::SegmentMeta;
 use crate::id::{Offset, ShardId};
 use crate::limits::BACKUP_REUSE_AGE;
 
-/// An object of `segments/` as the store lists it.
+/// The listing entry of an object in `segments/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its length.
     pub bytes: u64,
-    /// How long ago it was written.
+    /// The time since the object was written.
     pub age: Duration,
 }
 
-/// What is in the store when a backup begins.
+/// The contents of the store at the start of a backup.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// Segments of the newest backup of the same cluster, by shard, offsets and digest of their records.
+    /// The segments of the cluster's newest backup, by shard, offset range and record digest.
     records: BTreeMap<(ShardId, u64, u64, u128), SegmentEntry>,
     named: BTreeSet<String>,
     files: BTreeMap<String, Listed>,
 }
 
-/// What is to be done about one segment.
+/// The action for one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Its records are in the store, in this object.
+    /// The store already has the segment's records, in this object.
     Reuse(SegmentEntry),
-    /// It must be uploaded.
     Upload(SegmentEntry),
 }
 
 impl Known {
-    /// What the newest manifest of the cluster names, and what is listed under `segments/`.
+    /// Combines the cluster's newest manifest with the listing of `segments/`.
     #[must_use]
     pub fn new(newest: Option<&Manifest>, files: BTreeMap<String, Listed>) -> Self {
         let segments = || newest.into_iter().flat_map(Manifest::segments);
@@ -55,16 +53,16 @@ impl Known {
     }
 }
 
-/// The segments of a snapshot that retention has left, where all below an offset is gone: the files of the others stay only
-/// until the next snapshot, and a backup that took them would bring their records back.
+/// Drops the segments that end before offset `first`, which retention has expired. Their files remain until the next snapshot, and backing
+/// them up would bring their records back on restore.
 #[must_use]
 pub fn left(mut segments: Vec<SegmentMeta>, first: Offset) -> Vec<SegmentMeta> {
     segments.retain(|segment| segment.to >= first);
     segments
 }
 
-/// What is to be done about each segment of a shard's snapshot, in their order. A new leader may have encoded the same
-/// records to other bytes than the one before: what holds the same records is not uploaded again.
+/// Returns the action for each segment of a shard's snapshot, in order. A new leader may have encoded the same records differently, so
+/// segments are matched by their records and not only by their bytes.
 #[must_use]
 pub fn plan(shard: ShardId, snapshot: &[SegmentMeta], known: &Known) -> Vec<Step> {
     let step = |meta: &SegmentMeta| {

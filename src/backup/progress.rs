@@ -1,8 +1,8 @@
-//! How far a restore has come: `restores/<backup>-<cluster>.json`, one JSON object, put before the first record is stored
-//! and again as segments are done.
+//! The progress of a restore: `restores/<backup>-<cluster>.json`, one JSON object. It is written before the first record is stored and
+//! updated as segments complete.
 //!
-//! It is what tells a restore that goes on from one into a cluster that others use, and what spares it the segments that
-//! are done. What was sent after it was put last is sent again, under the same keys.
+//! It distinguishes resuming a restore from restoring into a cluster that is already in use, and lets a resumed restore skip completed
+//! segments. Records sent after the last update are sent again with the same idempotency keys.
 
 use std::collections::BTreeMap;
 
@@ -16,23 +16,22 @@ use crate::limits::KEY_LIFE;
 
 const VERSION: u64 = 1;
 
-/// The progress of one restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreProgress {
-    /// The version of this form.
+    /// The format version.
     pub millpond_restore: u64,
-    /// The backup.
+    /// The backup's id.
     pub backup: String,
-    /// The cluster that it is restored into.
+    /// The target cluster.
     #[serde(with = "hex")]
     pub cluster: u128,
-    /// When this was put, in nanoseconds since the Unix epoch.
+    /// The time of this update, in nanoseconds since the Unix epoch.
     pub updated: i64,
-    /// How many segments of each shard of the backup, in order of offsets, are stored whole.
+    /// For each shard of the backup, the number of segments that are fully restored, counted in offset order.
     pub done: BTreeMap<u32, usize>,
-    /// Whether all are.
+    /// Whether all segments are restored.
     pub finished: bool,
-    /// Whether every node has applied the limits of tenants.
+    /// Whether every node has applied the tenant limits.
     #[serde(default)]
     pub limits: bool,
     /// Whether the tokens were restored. They are restored once, so a repeated restore does not undo a revocation.
@@ -41,7 +40,6 @@ pub struct RestoreProgress {
 }
 
 impl RestoreProgress {
-    /// Nothing is stored yet.
     #[must_use]
     pub fn new(backup: &str, cluster: ClusterId, now: i64) -> Self {
         let (backup, done) = (backup.to_owned(), BTreeMap::new());
@@ -57,25 +55,25 @@ impl RestoreProgress {
         }
     }
 
-    /// The name of its object below `restores/`.
+    /// Returns the object's name within `restores/`.
     #[must_use]
     pub fn object(backup: &str, cluster: ClusterId) -> String {
         format!("{backup}-{cluster}.json")
     }
 
-    /// Its bytes.
+    /// Encodes the progress as JSON.
     ///
     /// # Panics
-    /// Never: it is plain data.
+    /// Never: plain data always serializes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("plain data has a form in JSON").into()
+        serde_json::to_vec(self).expect("plain data serializes to JSON").into()
     }
 
-    /// Reads the progress of the restore of a backup into a cluster.
+    /// Decodes the progress of restoring `backup` into `cluster`.
     ///
     /// # Errors
-    /// It is no such progress.
+    /// Fails if the object is damaged, has an unsupported version or belongs to another restore.
     pub fn decode(backup: &str, cluster: ClusterId, bytes: &[u8]) -> Result<Self, BackupError> {
         let name = format!("restores/{}", Self::object(backup, cluster));
         let progress: Self = serde_json::from_slice(bytes)
@@ -84,12 +82,13 @@ impl RestoreProgress {
             return Err(BackupError::Version { name, found: progress.millpond_restore, known: VERSION });
         }
         if progress.backup != backup || progress.cluster != cluster.0 {
-            return Err(BackupError::Damaged { name, what: "it is that of another restore".to_owned() });
+            return Err(BackupError::Damaged { name, what: "it belongs to another restore".to_owned() });
         }
         Ok(progress)
     }
 
-    /// Whether it can be gone on with: the cluster still knows the keys of what was sent after this was put.
+    /// Returns whether the restore can be resumed, which requires that the cluster still remembers the idempotency keys used since this
+    /// update.
     #[must_use]
     pub fn is_fresh(&self, now: i64) -> bool {
         let life = i64::try_from(KEY_LIFE.as_nanos() / 2).unwrap_or(i64::MAX);

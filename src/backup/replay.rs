@@ -1,9 +1,8 @@
-//! From the records of a backed up segment to requests that store them again, and back on the node that takes them in.
+//! Converts a backed-up segment into restore requests, and decodes those requests on the receiving node.
 //!
-//! The body of a request is one batch, block kind 0: records of one tenant, the records of a stream in the order of
-//! their offsets. Each request has a key of its own that follows from the backup, the segment and its number in it, so
-//! that a restore which begins again sends the same records under the same keys. Nobody judges them: what was valid
-//! when it was stored is stored again as it was.
+//! A request body is one batch (block kind 0) with records of one tenant, and each stream's records are in offset order. Each request's
+//! idempotency key is derived from the backup, the segment and the request's number within it, so a repeated restore sends the same records
+//! with the same keys. The records are not validated again: they are restored exactly as they were stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,34 +18,34 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, RESTORE_REQUEST_RAW_BYTES};
 use crate::record::{Record, StreamRecords, Text};
 
-/// What a row costs besides its text, and a field or label besides its: more than any room counts for them.
+/// The overhead counted per row, field or label in addition to its text. It is higher than the overhead that any other module counts.
 const OVERHEAD_BYTES: usize = 16;
 
-/// One request.
+/// One request of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Under which it is stored, once however often it is sent.
+    /// The idempotency key.
     pub key: Key,
     /// The encoded batch.
     pub body: Bytes,
-    /// Records in it.
+    /// The number of records.
     pub records: usize,
 }
 
-/// The requests that store one segment again, in the order in which they must be stored.
+/// Generates the requests that restore one segment, in the order in which they must be stored.
 #[derive(Debug)]
 pub struct Replay {
     rows: Vec<Rows>,
-    /// Block and row of each record, in the order of offsets.
+    /// The block and row of each record, in offset order.
     order: Vec<(u32, u32)>,
     at: usize,
     number: u64,
-    /// What every key begins with.
+    /// The common prefix of the data that is hashed into each key.
     seed: Vec<u8>,
 }
 
 impl Replay {
-    /// Of the rows of a whole segment.
+    /// Creates a replay from all rows of a segment.
     #[must_use]
     pub fn new(backup: &str, shard: ShardId, entry: &SegmentEntry, rows: Vec<Rows>) -> Self {
         let number = |number: usize| u32::try_from(number).expect("bounded by the size of a segment and a block");
@@ -65,13 +64,13 @@ impl Replay {
         Self { rows, order, at: 0, number: 0, seed }
     }
 
-    /// Records that no request has taken yet.
+    /// Returns the number of records not yet included in a request.
     #[must_use]
     pub fn left(&self) -> usize {
         self.order.len() - self.at
     }
 
-    /// The next request; none where all records were taken.
+    /// Returns the next request, or `None` after the last record.
     pub fn next(&mut self, encoder: &mut Encoder) -> Option<Request> {
         let place = |at: usize| {
             let (block, row) = self.order[at];
@@ -112,12 +111,12 @@ fn record_of(rows: &Rows, row: usize) -> Record {
     Record { timestamp: rows.timestamp(row), line: rows.line(row).into(), metadata: metadata.collect() }
 }
 
-/// The tenant and the records of a request's body, in their order.
+/// Decodes a request body into its tenant and records, preserving their order.
 ///
 /// # Errors
-/// It is no batch, or a record is larger than any that can have been stored.
+/// Fails if the body is not a valid batch or a record is larger than any that could have been stored.
 pub fn decode(body: Bytes) -> Result<(Arc<str>, Vec<StreamRecords>), BackupError> {
-    let batch = L0::open(body).map_err(|_| BackupError::Request("it is not a whole batch"))?;
+    let batch = L0::open(body).map_err(|_| BackupError::Request("it is not a complete batch"))?;
     let rows = batch.rows(0, Projection::ALL).map_err(|_| BackupError::Request("its batch is damaged"))?;
     let mut streams: Vec<StreamRecords> = Vec::new();
     let mut last = None;
@@ -125,13 +124,13 @@ pub fn decode(body: Bytes) -> Result<(Arc<str>, Vec<StreamRecords>), BackupError
         let (record, labels) = (record_of(&rows, row), rows.stream(row));
         let fields = 1 + record.metadata.len() + labels.len();
         if record.raw_bytes() + labels.raw_bytes() + fields * OVERHEAD_BYTES > BATCH_RAW_BYTES_MAX {
-            return Err(BackupError::Request("a record is larger than a record may be"));
+            return Err(BackupError::Request("a record exceeds the maximum size"));
         }
         if last != Some(stream) {
             streams.push(StreamRecords { labels: labels.clone(), records: Vec::new() });
         }
         last = Some(stream);
-        streams.last_mut().expect("one was pushed for the first row").records.push(record);
+        streams.last_mut().expect("a stream was pushed for the first row").records.push(record);
     }
     Ok((batch.tenant().into(), streams))
 }

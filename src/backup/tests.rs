@@ -1,3 +1,5 @@
+//! Tests of backup manifests, planning, expiry and replay.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -61,7 +63,7 @@ fn manifest(id: &str, cluster: ClusterId, segments: &[SegmentMeta]) -> Manifest 
 }
 
 #[test]
-fn ids_sort_by_time_and_are_told_from_other_names() {
+fn backup_ids_sort_by_time_and_other_names_are_rejected() {
     let first = backup_id("2026-11-21T20:05:09.123Z", 0xffff_ffff);
     assert_eq!(first, "20261121T200509Z-07bfffff");
     assert!(first < backup_id("2026-11-21T20:05:09.124Z", 0));
@@ -73,7 +75,7 @@ fn ids_sort_by_time_and_are_told_from_other_names() {
 }
 
 #[test]
-fn a_manifest_of_another_backup_or_out_of_order_is_refused() {
+fn a_manifest_with_the_wrong_id_or_order_is_rejected() {
     let good = manifest("a", CLUSTER, &[segment(0, 1, 1), segment(10, 2, 2)]);
     assert_eq!(Manifest::decode("a", &good.encode()).unwrap(), good);
     assert_eq!((good.bytes(), good.records()), (200, 20));
@@ -86,14 +88,14 @@ fn a_manifest_of_another_backup_or_out_of_order_is_refused() {
 }
 
 #[test]
-fn a_manifest_of_a_newer_version_says_so() {
+fn a_manifest_with_a_newer_version_is_a_version_error() {
     let text = String::from_utf8(manifest("a", CLUSTER, &[]).encode().to_vec()).unwrap();
     let newer = text.replacen("\"millpond_backup\":2", "\"millpond_backup\":3", 1);
     assert!(matches!(Manifest::decode("a", newer.as_bytes()), Err(BackupError::Version { found: 3, .. })));
 }
 
 #[test]
-fn a_manifest_of_version_1_says_nothing_of_the_retention() {
+fn a_version_1_manifest_has_no_retention() {
     let body = r#"{"id":"a","cluster":"0000000000000000000000000000004d","name":"n","version":"0.1.0","node":2,"began":1,"ended":2,"shards":[]}"#;
     let sum = xxhash_rust::xxh3::xxh3_128(body.as_bytes());
     let head = format!(r#"{{"millpond_backup":1,"bytes":{},"xxh3_128":"{sum:032x}"}}"#, body.len());
@@ -102,7 +104,7 @@ fn a_manifest_of_version_1_says_nothing_of_the_retention() {
 }
 
 #[test]
-fn messages_between_nodes_read_back() {
+fn backup_messages_round_trip() {
     let request = SealRequest { shard: SHARD };
     assert_eq!(SealRequest::decode(&request.encode()).unwrap(), request);
     for manifest in [None, Some(serde_bytes::ByteBuf::from(vec![1, 2, 3]))] {
@@ -119,7 +121,7 @@ fn messages_between_nodes_read_back() {
 }
 
 #[test]
-fn progress_belongs_to_one_restore_and_grows_old() {
+fn restore_progress_belongs_to_one_restore_and_expires() {
     let mut progress = RestoreProgress::new("a", CLUSTER, 5);
     progress.done.insert(3, 17);
     let bytes = progress.encode();
@@ -130,11 +132,11 @@ fn progress_belongs_to_one_restore_and_grows_old() {
 }
 
 #[test]
-fn what_retention_has_ended_is_not_backed_up() {
+fn expired_segments_are_not_backed_up() {
     let segments = vec![segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3)];
     assert_eq!(left(segments.clone(), Offset(0)), segments);
     assert_eq!(left(segments.clone(), Offset(10)), segments[1..]);
-    assert_eq!(left(segments.clone(), Offset(19)), segments[1..], "one that is needed in part stays whole");
+    assert_eq!(left(segments.clone(), Offset(19)), segments[1..], "a partly expired segment is kept");
     assert_eq!(left(segments, Offset(30)), []);
 }
 
@@ -146,7 +148,7 @@ fn listed(files: &[(&SegmentMeta, Duration)]) -> BTreeMap<String, Listed> {
 }
 
 #[test]
-fn what_the_last_backup_holds_is_not_uploaded_again_not_even_where_a_new_leader_encoded_it_otherwise() {
+fn records_in_the_last_backup_are_reused_even_if_a_new_leader_encoded_them_differently() {
     let (same, otherwise, new) = (segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3));
     let last = manifest("a", CLUSTER, &[same, otherwise]);
     let files = listed(&[(&same, BACKUP_SAFETY * 9), (&otherwise, BACKUP_SAFETY * 9)]);
@@ -157,7 +159,7 @@ fn what_the_last_backup_holds_is_not_uploaded_again_not_even_where_a_new_leader_
 }
 
 #[test]
-fn a_file_that_is_lost_or_too_old_to_be_relied_on_is_uploaded_again() {
+fn a_missing_truncated_or_old_object_is_uploaded_again() {
     let (lost, old, young, cut) = (segment(0, 1, 1), segment(10, 2, 2), segment(20, 3, 3), segment(30, 4, 4));
     let last = manifest("a", CLUSTER, &[lost]);
     let mut files = listed(&[(&old, BACKUP_REUSE_AGE), (&young, BACKUP_REUSE_AGE - HOUR), (&cut, HOUR)]);
@@ -168,7 +170,7 @@ fn a_file_that_is_lost_or_too_old_to_be_relied_on_is_uploaded_again() {
 }
 
 #[test]
-fn a_schedule_leaves_the_backups_of_other_clusters_alone() {
+fn expiry_ignores_the_backups_of_other_clusters() {
     let other = manifest("0", ClusterId(9), &[segment(0, 1, 1)]);
     let own: Vec<Manifest> = ["a", "b", "c"].iter().map(|id| manifest(id, CLUSTER, &[])).collect();
     let catalogue = Catalogue { live: own.into_iter().chain([other]).collect(), ..Catalogue::default() };
@@ -176,7 +178,7 @@ fn a_schedule_leaves_the_backups_of_other_clusters_alone() {
     assert_eq!(expire(&catalogue, CLUSTER, 3), Expiry::default());
 }
 
-/// A store, backups that run in it, and what removes: time passes between any two of their steps.
+/// A model of a store with concurrent backups and cleanups. Time may pass between any two of their steps.
 #[derive(Default)]
 struct Store {
     now: Duration,
@@ -227,7 +229,7 @@ impl Store {
         self.live.push(whole);
     }
 
-    /// One node reads the catalogue; what it decides is carried out later.
+    /// Plans a cleanup from the current catalogue, to be applied later.
     fn look(&mut self, keep: usize) {
         let dated =
             |(manifest, retired): &(Manifest, Duration)| Dated { manifest: manifest.clone(), age: self.now - *retired };
@@ -274,7 +276,7 @@ fn stream(number: u8) -> Stream {
     Stream { tenant: tenant.into(), labels: Labels::new([("app", format!("{}", number % 3)), ("ü", "ö".to_owned())]) }
 }
 
-/// The object of a segment with these records, in blocks of at most so many rows.
+/// Builds a segment object from `records`, with at most `block_rows` rows per block.
 fn sealed(records: &[Row], block_rows: usize) -> (SegmentEntry, Bytes) {
     let mut order: Vec<usize> = (0..records.len()).collect();
     order.sort_by_key(|at| (stream(records[*at].0), records[*at].1, *at));
@@ -314,7 +316,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_manifest_reads_back_and_a_damaged_one_never_does(
+    fn a_manifest_round_trips_and_damage_is_detected(
         segments in prop::collection::vec((any::<u128>(), any::<u128>()), 0..8), at: prop::sample::Index, bit in 0..8_u8, cut: bool,
     ) {
         let segments: Vec<SegmentMeta> = (0..).zip(segments).map(|(at, (hash, digest))| segment(at * 10, digest, hash)).collect();
@@ -323,7 +325,7 @@ proptest! {
         prop_assert_eq!(&Manifest::decode(&manifest.id, &bytes).unwrap(), &manifest);
         let at = at.index(bytes.len());
         if cut { bytes.truncate(at) } else { bytes[at] ^= 1 << bit }
-        // A letter of the head may change its case and still be the same digit.
+        // Flipping the case of a hexadecimal digit in the header does not change its value.
         if let Ok(read) = Manifest::decode(&manifest.id, &bytes) {
             prop_assert!(!cut);
             prop_assert_eq!(read, manifest);
@@ -331,7 +333,7 @@ proptest! {
     }
 
     #[test]
-    fn a_backup_that_exists_never_lacks_a_file_however_runs_and_removals_meet(
+    fn a_live_backup_never_loses_an_object_to_concurrent_cleanup(
         steps in prop::collection::vec((0_u8..7, any::<usize>(), 1_u64..60), 1..300), keep in 1_usize..4,
     ) {
         let mut store = Store::default();
@@ -341,13 +343,13 @@ proptest! {
                 0 => store.begin(&segments),
                 1 | 2 => store.go_on(which),
                 3 => store.look(keep),
-                // What was decided is carried out before time passes: nobody takes a day for it.
+                // A planned cleanup is applied before time advances, because a real one does not take a day.
                 4 => store.now += HOUR * u32::try_from(hours).unwrap(),
                 5 => {
                     let from = segments.last().map_or(0, |last| last.to.0 + 1);
                     segments.push(segment(from, u128::from(from), u128::from(from)));
                 }
-                // A new leader: the same records in other bytes.
+                // A new leader encodes the same records differently.
                 _ => segments.iter_mut().for_each(|meta| meta.hash = (which as u128) << 64 | u128::from(meta.from.0)),
             }
             store.remove();
@@ -356,13 +358,13 @@ proptest! {
     }
 
     #[test]
-    fn a_replayed_segment_gives_back_every_record_and_each_stream_in_the_order_of_offsets(
+    fn replay_returns_every_record_with_each_stream_in_offset_order(
         records in records(), block_rows in 1_usize..40,
     ) {
         let (entry, bytes) = sealed(&records, block_rows);
         let requests = requests(&entry, &bytes);
         let keys: BTreeSet<_> = requests.iter().map(|request| request.key).collect();
-        prop_assert_eq!(keys.len(), requests.len(), "each has its own key");
+        prop_assert_eq!(keys.len(), requests.len(), "each request has a unique key");
         let mut found: BTreeMap<Stream, Vec<Record>> = BTreeMap::new();
         for request in &requests {
             let (tenant, streams) = replay::decode(request.body.clone()).unwrap();
@@ -382,37 +384,37 @@ proptest! {
     }
 
     #[test]
-    fn the_requests_of_a_segment_do_not_depend_on_how_it_was_cut_into_blocks(records in records(), rows in 1_usize..40) {
+    fn restore_requests_do_not_depend_on_block_boundaries(records in records(), rows in 1_usize..40) {
         let ((one, one_bytes), (other, other_bytes)) = (sealed(&records, rows), sealed(&records, 1_000));
         prop_assert_eq!((one.from, one.to, one.digest), (other.from, other.to, other.digest));
         prop_assert_eq!(requests(&one, &one_bytes), requests(&other, &other_bytes));
     }
 
     #[test]
-    fn every_flipped_bit_of_an_object_is_found(records in records(), at: prop::sample::Index, bit in 0..8_u8) {
+    fn every_bit_flip_in_an_object_is_detected(records in records(), at: prop::sample::Index, bit in 0..8_u8) {
         let (entry, bytes) = sealed(&records, 20);
         let mut damaged = bytes.to_vec();
         damaged[at.index(bytes.len())] ^= 1 << bit;
         prop_assert!(SegmentImage::open(SHARD, &entry, damaged.clone().into()).is_err());
-        // Also where somebody made the name anew from the damaged bytes.
+        // The damage is detected even if the hash is recomputed from the damaged bytes.
         let renamed = SegmentEntry { hash: xxhash_rust::xxh3::xxh3_128(&damaged), ..entry };
         let found = SegmentImage::open(SHARD, &renamed, damaged.into()).and_then(|image| image.rows());
         prop_assert!(found.is_err());
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_request(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_are_rejected_as_a_restore_request(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(replay::decode(bytes.into()).is_err());
     }
 }
 
-/// As version 0.2.0 writes it. Later builds must read these bytes.
+/// The `access` member as version 0.2.0 writes it. Later builds must be able to read it.
 const ACCESS: &str = r#"{"tenants":{"acme":{"rate_bytes":2000000,"burst_bytes":null,"streams":5,"queries":null,"tails":null,
 "retention_seconds":3600}},"tokens":[{"sha256":"00ff102030405060708090a0b0c0d0e0f00102030405060708090a0b0c0d0e0f","name":"reader",
 "grant":{"roles":["read"],"tenants":["acme"],"matchers":[{"name":"team","op":"Equal","value":"a"}]},"created":1,"expires":null}]}"#;
 
 #[test]
-fn a_manifest_carries_tokens_and_limits_under_its_checksum_and_keeps_its_version() {
+fn tokens_and_limits_are_checksummed_and_do_not_change_the_manifest_version() {
     let (manifest, access) = (manifest("a", CLUSTER, &[segment(0, 1, 2)]), serde_json::from_str(ACCESS).unwrap());
     let bytes = manifest.encode_with(Some(&access));
     let text = std::str::from_utf8(&bytes).unwrap();
@@ -427,7 +429,7 @@ fn a_manifest_carries_tokens_and_limits_under_its_checksum_and_keeps_its_version
 }
 
 #[test]
-fn limits_that_the_new_cluster_has_stay_and_another_retention_among_them_is_named() {
+fn existing_limits_are_kept_and_a_different_retention_is_reported() {
     let limits = |streams, kept| TenantLimits { streams: Some(streams), retention_seconds: kept, ..Default::default() };
     let saved = ["absent", "equal", "longer", "wider"].map(|tenant| (tenant.to_owned(), limits(1, Some(60))));
     let present = [("equal", limits(1, Some(60))), ("longer", limits(1, None)), ("wider", limits(2, Some(60)))];

@@ -1,20 +1,20 @@
-//! What nodes say to each other when a shard is backed up, byte by byte. Its files travel as those of any snapshot do.
+//! The wire format of backup messages between nodes. The files themselves are transferred like those of any snapshot.
 //!
-//! One version byte, then one MessagePack value, structures as arrays:
+//! Each message is one version byte followed by one MessagePack value, with structs encoded as arrays:
 //!
 //! ```text
 //! seal request    1, [shard u32]
-//! seal answer     1, [end u64, manifest binary or nil]
-//! look request    2, [shard u32, offset u64]
+//! seal response   1, [end u64, manifest binary or nil]
+//! scrub request   2, [shard u32, offset u64]
 //! ```
 //!
-//! The node that is asked must lead the shard. It answers when every record below `end`, and with them all that was
-//! acknowledged before it was asked, is in the snapshot of the manifest, which is that of `crate::transfer::wire` with a
-//! lease of its files. A shard that has never held a record has none. Refusals are those of `crate::transfer::wire`.
+//! A seal request must go to the shard's leader. The leader responds once its snapshot contains every record below `end`, which includes
+//! all records acknowledged before the request. The manifest is that of `crate::transfer::wire` and carries a lease on its files. It is nil
+//! if the shard has never had a record. Refusals are also those of `crate::transfer::wire`.
 //!
-//! A look request takes the place of a seal request where the segment that holds the offset did not read as the manifest
-//! names it: the node looks at it, and repairs it where it is damaged. The answer is empty and comes at once. A node of an
-//! earlier version refuses it, and finds the damage by itself later.
+//! A scrub request uses the same method as a seal request. It reports that the segment containing `offset` did not match the manifest. The
+//! node checks the segment and repairs it if it is damaged. The response is empty and immediate. An older node rejects the request and
+//! finds the damage by itself later.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,58 +27,48 @@ use crate::versioned;
 const VERSION: u8 = 1;
 const LOOK_VERSION: u8 = 2;
 
-/// A leader is asked to seal a shard.
+/// Asks a leader to seal a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealRequest {
-    /// Which.
     pub shard: ShardId,
 }
 
-/// A node is asked to look at a segment of its own.
+/// Asks a node to scrub one of its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LookRequest {
-    /// Whose.
     pub shard: ShardId,
-    /// An offset in it.
+    /// Any offset within the segment.
     pub offset: Offset,
 }
 
-/// What a node is asked for a backup.
+/// A request that a node receives during another node's backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// To seal a shard.
     Seal(SealRequest),
-    /// To look at a segment.
     Look(LookRequest),
 }
 
-/// A shard is sealed.
+/// The response to a [`SealRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealed {
-    /// The first offset that was not given out when the leader was asked.
+    /// The shard's next unassigned offset at the time of the request.
     pub end: Offset,
-    /// The encoded manifest of its newest snapshot.
+    /// The encoded manifest of the shard's newest snapshot.
     pub manifest: Option<ByteBuf>,
 }
 
 impl SealRequest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(VERSION, self).into()
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         Ok(versioned::decode(VERSION, bytes)?)
     }
 }
 
 impl LookRequest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(LOOK_VERSION, self).into()
@@ -86,10 +76,7 @@ impl LookRequest {
 }
 
 impl Request {
-    /// Reads either.
-    ///
-    /// # Errors
-    /// It is neither.
+    /// Decodes either kind of request, selected by the version byte.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         match bytes.split_first() {
             Some((&LOOK_VERSION, _)) => Ok(Self::Look(versioned::decode(LOOK_VERSION, bytes)?)),
@@ -99,16 +86,11 @@ impl Request {
 }
 
 impl Sealed {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(VERSION, self).into()
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn decode(bytes: &[u8]) -> Result<Self, BackupError> {
         Ok(versioned::decode(VERSION, bytes)?)
     }

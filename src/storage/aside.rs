@@ -1,18 +1,17 @@
-//! Sets what a data folder holds aside, so that its node can begin with an empty one. Nothing is removed: somebody may want to look
-//! at it. Power may go at any moment: the registry moves last, and says until then that the rest is to follow.
+//! Quarantines the contents of a data directory, so that the node can start with an empty one. Nothing is deleted, so an operator can
+//! inspect it later.
+//!
+//! This is crash-safe: the registry is moved last, and until then it records that the quarantine must be completed.
 
 use std::io;
 
 use super::disk::Disk;
 
-/// The folders that a node writes to.
+/// The subdirectories that a node writes to.
 const FOLDERS: [&str; 3] = ["wal", "shards", "metadata"];
 const REGISTRY: &str = "meta.redb";
 
-/// Moves everything into a folder of this name. Durable when it returns.
-///
-/// # Errors
-/// What the disk says. It can be repeated, with the same name.
+/// Moves all data into the subdirectory `into`. The move is durable on return. After an error, call it again with the same name.
 pub fn set_aside(disk: &dyn Disk, into: &str) -> io::Result<()> {
     disk.make_folder(into)?;
     for folder in FOLDERS {
@@ -42,14 +41,14 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_moved_also_where_the_power_goes_on_the_way() {
+    fn quarantine_completes_after_a_power_loss_at_any_point() {
         for operations in 0..12 {
             let disk = written(operations);
             disk.power_off_after(operations);
             let first = set_aside(&disk, "aside-7");
             disk.crash();
             let registry_is_there = disk.file_bytes(REGISTRY).is_some();
-            assert!(first.is_err() || !registry_is_there, "it was durable after {operations} operations");
+            assert!(first.is_err() || !registry_is_there, "the move succeeded but was not durable after {operations} operations");
             if registry_is_there {
                 set_aside(&disk, "aside-7").unwrap();
                 disk.crash();

@@ -1,15 +1,16 @@
-//! Snapshots that are copied between nodes: what a source tells of its newest one, and how a copy becomes this node's
-//! own. This file does not know where the bytes come from, nor when to copy.
+//! The disk side of snapshot transfer: describing the newest snapshot on the source, and installing a received one. This module does not
+//! know where the bytes come from or when to transfer.
 //!
-//! A file that is being copied lies in its shard's folder under its final name and `.part`; nothing that starts a replica
-//! reads or removes it. [`install`] gives all files their names at once, in this order: segments, folder synced, the
-//! snapshot that names them, folder synced. So a crash leaves the old state or the new one:
+//! A file in transfer is stored in its shard's directory under its final name plus `.part`. Replica startup neither reads nor deletes such
+//! files. [`install`] renames them in this order: rename the segments, sync the directory, rename the snapshot that references them, sync
+//! the directory. A crash therefore leaves either the old state or the new one:
 //!
-//! - a snapshot under its name finds every segment it names under its own;
-//! - no whole segment that the snapshot here names is replaced by other bytes. Two replicas may encode the same records
-//!   into different bytes: where this node's own segment is whole it stays, and the snapshot is written to name it.
+//! - If a snapshot has its final name, so do all segments that it references.
+//! - An intact segment that the local snapshot references is never replaced with different bytes. Two replicas may encode the same records
+//!   differently. If the local segment is intact, it is kept and the new snapshot is rewritten to reference it.
 //!
-//! Segments that the new state does not name are removed once a replica begins with it, older snapshots with the next one.
+//! Segments that the new state does not reference are deleted when a replica starts from it. Older snapshots are deleted with the next
+//! snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,76 +25,73 @@ use super::snapshot::{self, SnapshotError, failed};
 use crate::entry::{Position, SegmentMeta};
 use crate::id::{Index, ShardId};
 
-/// What the name of an unfinished copy ends with.
+/// The suffix of a partially transferred file.
 pub const PART: &str = ".part";
 
 const READ_BYTES: usize = 1 << 20;
 
-/// What a source tells of its newest snapshot.
+/// A source's description of its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Newest {
-    /// The last entry in it.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// Length and hash of its file.
+    /// The length and hash of the snapshot file.
     pub file: Measured,
-    /// The segments it names, in order of offsets.
+    /// The referenced segments, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 
 /// A file's length and xxh3-128.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// Bytes.
     pub bytes: u64,
-    /// xxh3-128 of all of them.
     pub hash: u128,
 }
 
-/// What a folder holds before something is copied into it.
+/// The contents of a shard's directory before a transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Local {
-    /// Every file with its length, by name.
+    /// The length of each file, by name.
     pub files: BTreeMap<String, u64>,
-    /// The segments that the newest whole snapshot here names.
+    /// The segments that the newest intact local snapshot references.
     pub own: Vec<SegmentMeta>,
 }
 
-/// A copy that is complete and has not its names yet.
+/// A fully received snapshot that is not installed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incoming {
-    /// The shard.
     pub shard: ShardId,
-    /// The last entry in the snapshot.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The segments that the copied snapshot names.
+    /// The segments that the received snapshot references.
     pub segments: Vec<SegmentMeta>,
-    /// Names of the files that lie under `.part`; the others have their names already.
+    /// The files that still have the `.part` suffix. The others already have their final names.
     pub copied: BTreeSet<String>,
-    /// Segments of this node that stay in the place of those of the same name.
+    /// Local segments that are kept instead of the source's segments with the same names.
     pub own: Vec<SegmentMeta>,
 }
 
-/// A snapshot that is in its place.
+/// A snapshot that has been installed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Arrived {
-    /// The last entry in it.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The configuration of the group as of it, as the snapshot's writer encoded it.
+    /// The group's configuration at that entry, as encoded by the snapshot's writer.
     pub conf: Bytes,
 }
 
-/// What came of an installation.
+/// The result of [`install`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Installation {
-    /// It is durable.
+    /// The snapshot is installed and durable.
     Done(Arrived),
-    /// A file that should be there is not; nothing was changed.
+    /// The named file is missing. Nothing was changed.
     Lacking(String),
-    /// The snapshot is not the one that was announced; nothing was changed.
+    /// The snapshot is damaged or does not match its manifest. Nothing was changed.
     Unfit(String),
 }
 
-/// The newest whole snapshot of a group; none where it has none. Reads all of it.
+/// Describes a group's newest intact snapshot, if any. Reads the whole snapshot file.
 pub fn newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<Newest>, SnapshotError> {
     let Some(stored) = snapshot::latest(disk, shard)?.newest else { return Ok(None) };
     let (position, segments) = (stored.snapshot.position, stored.snapshot.segments);
@@ -101,7 +99,7 @@ pub fn newest(disk: &dyn Disk, shard: ShardId) -> Result<Option<Newest>, Snapsho
     Ok(file.map(|file| Newest { position, file, segments }))
 }
 
-/// Whether a snapshot and all segments that it names are there.
+/// Returns whether a snapshot file and all the given segments exist.
 pub fn is_there(
     disk: &dyn Disk,
     shard: ShardId,
@@ -112,7 +110,7 @@ pub fn is_there(
     Ok(names.contains(&snapshot::name(index)) && segments.iter().all(|meta| names.contains(&meta.name())))
 }
 
-/// A piece of a file; none where there is no such file or it ends before.
+/// Reads a chunk of a file. Returns `None` if the file does not exist or is too short.
 pub fn read_piece(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Result<Option<Bytes>, SnapshotError> {
     let file = match disk.open(path, OpenMode::Read) {
         Ok(file) => file,
@@ -127,22 +125,23 @@ pub fn read_piece(disk: &dyn Disk, path: &str, offset: u64, len: usize) -> Resul
     }
 }
 
-/// What a group's folder holds.
+/// Lists a group's files and the segments of its newest snapshot.
 pub fn survey(disk: &dyn Disk, shard: ShardId) -> Result<Local, SnapshotError> {
     let folder = folder(shard);
     let mut files = BTreeMap::new();
     for name in names(disk, shard)? {
         let path = format!("{folder}/{name}");
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
-        files.insert(name, file.len().map_err(failed("measure", &path))?);
+        files.insert(name, file.len().map_err(failed("get the size of", &path))?);
     }
     let own = snapshot::latest(disk, shard)?.newest.map_or_else(Vec::new, |stored| stored.snapshot.segments);
     Ok(Local { files, own })
 }
 
-/// Writes a piece of a copy, which is to have `bytes` in the end, at `offset`, where it ends: what lies behind is cut off,
-/// and at 0 it is begun anew, with room for all of it. Not durable before [`measure`], which finds little left to do: what
-/// was written is synced piece by piece.
+/// Writes a chunk of a `.part` file at `offset`, first truncating any data beyond `offset`. At offset 0 the file is recreated, with space
+/// reserved for its final size `bytes`.
+///
+/// The file is not durable until [`measure`] is called. It is synced periodically, so that the final sync is short.
 pub fn append(
     disk: &dyn Disk,
     shard: ShardId,
@@ -154,20 +153,20 @@ pub fn append(
     let folder = folder(shard);
     let path = format!("{folder}/{name}{PART}");
     let file = if offset == 0 {
-        disk.make_folder(&folder).map_err(failed("make", &folder))?;
+        disk.make_folder(&folder).map_err(failed("create", &folder))?;
         remove_if_there(disk, &path).map_err(failed("remove", &path))?;
         let file = disk.open(&path, OpenMode::CreateNew).map_err(failed("create", &path))?;
-        file.reserve(bytes).map_err(failed("make room for", &path))?;
+        file.reserve(bytes).map_err(failed("reserve space for", &path))?;
         file
     } else {
         disk.open(&path, OpenMode::ReadWrite).map_err(failed("open", &path))?
     };
-    let len = file.len().map_err(failed("measure", &path))?;
+    let len = file.len().map_err(failed("get the size of", &path))?;
     if len < offset {
-        return Err(failed("continue", &path)(io::ErrorKind::UnexpectedEof.into()));
+        return Err(failed("append to", &path)(io::ErrorKind::UnexpectedEof.into()));
     }
     if len > offset {
-        file.set_len(offset).map_err(failed("cut", &path))?;
+        file.set_len(offset).map_err(failed("truncate", &path))?;
     }
     file.write_at(offset, &[piece]).map_err(failed("write", &path))?;
     if is_sync_due(offset, piece.len()) {
@@ -176,7 +175,7 @@ pub fn append(
     Ok(())
 }
 
-/// Makes a copy durable. One that cannot be is removed: what of it is on the disk nobody knows.
+/// Syncs a `.part` file. Deletes it if the sync fails, because its content on disk is then unknown.
 fn sync(disk: &dyn Disk, file: &dyn DiskFile, path: &str) -> Result<(), SnapshotError> {
     if let Err(error) = file.sync() {
         remove_if_there(disk, path).map_err(failed("remove", path))?;
@@ -185,8 +184,7 @@ fn sync(disk: &dyn Disk, file: &dyn DiskFile, path: &str) -> Result<(), Snapshot
     Ok(())
 }
 
-/// Reads a whole file, `.part` included in the name of a copy, which is made durable first; none where there is no such
-/// file.
+/// Returns a file's length and hash, or `None` if it does not exist. If `name` ends in `.part`, the file is synced first.
 pub fn measure(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Option<Measured>, SnapshotError> {
     let path = format!("{}/{name}", folder(shard));
     let copy = name.ends_with(PART);
@@ -198,7 +196,7 @@ pub fn measure(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Option<Mea
     if copy {
         sync(disk, &*file, &path)?;
     }
-    let bytes = file.len().map_err(failed("measure", &path))?;
+    let bytes = file.len().map_err(failed("get the size of", &path))?;
     let mut hash = Xxh3::new();
     let mut piece = vec![0; READ_BYTES.min(usize::try_from(bytes).unwrap_or(READ_BYTES))];
     let mut at = 0;
@@ -211,8 +209,8 @@ pub fn measure(disk: &dyn Disk, shard: ShardId, name: &str) -> Result<Option<Mea
     Ok(Some(Measured { bytes, hash: hash.digest128() }))
 }
 
-/// Puts a complete copy in its place, durable when it is done, and removes what other copies left unfinished. Nothing else
-/// may work in the folder meanwhile. Segments that the copy does not name stay: they go when the replica begins with it.
+/// Durably installs a fully received snapshot and deletes the leftovers of other transfers. The caller needs exclusive access to the
+/// directory. Segments that the snapshot does not reference are kept until the replica starts from it.
 pub fn install(disk: &dyn Disk, incoming: &Incoming) -> Result<Installation, SnapshotError> {
     let (shard, index) = (incoming.shard, incoming.position.index);
     let (folder, snapshot_name) = (folder(shard), snapshot::name(index));
@@ -231,7 +229,7 @@ pub fn install(disk: &dyn Disk, incoming: &Incoming) -> Result<Installation, Sna
         Err(error) => return Err(error),
     };
     if stored.snapshot.position != incoming.position || stored.snapshot.segments != incoming.segments {
-        let why = format!("the copied snapshot through {index} is another than was announced");
+        let why = format!("the received snapshot through index {index} does not match its manifest");
         return Ok(Installation::Unfit(why));
     }
     let give_name = |name: &str| {
@@ -258,7 +256,7 @@ pub fn install(disk: &dyn Disk, incoming: &Incoming) -> Result<Installation, Sna
     Ok(Installation::Done(Arrived { position: incoming.position, conf: stored.conf }))
 }
 
-/// Removes everything of a group whose replica is gone. Whether all of it is: what is leased stays until the next time.
+/// Deletes all files of a group whose replica was removed. Returns `false` if leased files remain for a later call.
 pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
     let (folder, names_before) = (folder(shard), names(disk, shard)?);
     for name in &names_before {
@@ -271,7 +269,7 @@ pub fn clear(disk: &dyn Disk, shard: ShardId) -> Result<bool, SnapshotError> {
     Ok(names(disk, shard)?.is_empty())
 }
 
-/// Removes what other copies left unfinished. The scrubber's copies of single files are its own to remove.
+/// Deletes the leftovers of unfinished transfers, except the scrubber's repair files, which it deletes itself.
 fn discard(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let folder = folder(shard);
     let mends = format!("{COPY}{PART}");

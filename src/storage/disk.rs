@@ -1,13 +1,13 @@
-//! The seam to a disk. Production is a folder of files; the simulation and the tests use a disk that forgets and
-//! tears what was not synced.
+//! The disk abstraction. Production uses a directory of files. The simulation and the tests use a disk that loses and tears unsynced
+//! writes.
 //!
-//! Contract, which every implementation keeps and `storage` relies on:
-//! - paths are relative to the data folder, of ASCII letters, digits, `-`, `.` and `/`;
-//! - `write_at` may be lost, kept or torn in any part until `sync` of that file returned `Ok`;
-//! - a file's creation, removal and renaming may be lost until `sync_folder` of its folder returned `Ok`;
-//! - a file that somebody copies may be leased: `remove` of it fails with `ResourceBusy` and changes nothing;
-//! - after `sync` failed the file's unsynced content is unknown for ever: the caller must not try again;
-//! - all calls block; they are made from log-writer and worker threads only.
+//! Every implementation follows this contract, and `storage` relies on it:
+//! - Paths are relative to the data directory and consist of ASCII letters, digits, `-`, `.` and `/`.
+//! - Any part of a `write_at` may be lost, kept or torn until `sync` of that file returns `Ok`.
+//! - Creating, removing or renaming a file may be lost until `sync_folder` of its directory returns `Ok`.
+//! - A file that is being transferred may be leased. `remove` then fails with `ResourceBusy` and changes nothing.
+//! - After `sync` fails, the file's unsynced content is permanently unknown. The caller must not retry.
+//! - All calls block. Only the WAL thread and worker threads make them.
 
 use std::fmt;
 use std::io;
@@ -15,51 +15,50 @@ use std::sync::Arc;
 
 use crate::limits::FILE_SYNC_BYTES;
 
-/// Whether a disk has no room, or none for whoever the node runs as.
+/// Returns whether the error means that the disk is full or the user's quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// It must exist; writing fails.
+    /// Opens an existing file read-only.
     Read,
-    /// It must exist.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// It must not exist.
+    /// Creates a file, failing if it exists.
     CreateNew,
 }
 
-/// A folder on a disk.
+/// A data directory on a disk.
 pub trait Disk: Send + Sync + fmt::Debug {
     /// Opens or creates a file.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    /// The names in a folder, sorted; empty where the folder does not exist.
+    /// Returns the sorted names in a directory, or an empty list if it does not exist.
     fn list(&self, folder: &str) -> io::Result<Vec<String>>;
-    /// Makes a folder and those above it; fine if it exists. Durable when it returns.
+    /// Creates a directory and its parents unless they exist. Durable on return.
     fn make_folder(&self, folder: &str) -> io::Result<()>;
-    /// Removes a file; `NotFound` where there is none, `ResourceBusy` where it is leased.
+    /// Removes a file. Fails with `NotFound` if it does not exist and `ResourceBusy` if it is leased.
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// Renames a file over another.
+    /// Renames a file, replacing the destination if it exists.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Renames a folder with all that is in it; fine where there is none. Durable when it returns.
+    /// Renames a directory, or does nothing if it does not exist. Durable on return.
     fn move_folder(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Makes creations, removals and renamings in a folder durable.
+    /// Makes the creations, removals and renames in a directory durable.
     fn sync_folder(&self, folder: &str) -> io::Result<()>;
-    /// Bytes that can still be written.
+    /// Returns the number of bytes that can still be written.
     fn free_bytes(&self) -> io::Result<u64>;
-    /// Those and what is written already, by whomever.
+    /// Returns the free bytes plus the bytes in use by any program.
     fn total_bytes(&self) -> io::Result<u64>;
 }
 
-/// Whether a long file that is written from its beginning on is made durable after `len` bytes at `offset`: so often that
-/// no sync has much to do.
+/// Returns whether a large, sequentially written file should be synced after writing `len` bytes at `offset`. Periodic syncs keep each sync
+/// short.
 pub(super) fn is_sync_due(offset: u64, len: usize) -> bool {
     offset / FILE_SYNC_BYTES < (offset + len as u64) / FILE_SYNC_BYTES
 }
 
-/// Removes a file unless it is gone already.
+/// Removes a file if it exists.
 pub(super) fn remove_if_there(disk: &dyn Disk, path: &str) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -67,7 +66,7 @@ pub(super) fn remove_if_there(disk: &dyn Disk, path: &str) -> io::Result<()> {
     }
 }
 
-/// Removes a file unless it is gone already or leased.
+/// Removes a file if it exists and is not leased.
 pub(super) fn remove_unless_leased(disk: &dyn Disk, path: &str) -> io::Result<()> {
     match remove_if_there(disk, path) {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),
@@ -77,24 +76,23 @@ pub(super) fn remove_unless_leased(disk: &dyn Disk, path: &str) -> io::Result<()
 
 /// An open file. Dropping it closes it.
 pub trait DiskFile: Send + Sync + fmt::Debug {
-    /// Its length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Whether it holds no byte.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Fills `into` from `offset`; `UnexpectedEof` where the file ends before.
+    /// Fills `into` from `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
-    /// Writes the parts one after the other from `offset`.
+    /// Writes the parts contiguously, starting at `offset`.
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()>;
-    /// Makes everything written durable, and the length (fdatasync).
+    /// Makes all writes and the length durable (fdatasync).
     fn sync(&self) -> io::Result<()>;
-    /// Cuts the file or extends it with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Extends the file to `len` with real blocks, so that writing below `len` cannot meet a full disk.
+    /// Extends the file to `len` and allocates its blocks, so that writes below `len` cannot fail on a full disk.
     fn allocate(&self, len: u64) -> io::Result<()>;
-    /// Sets blocks aside up to `len`, where the file system can, and leaves the length as it is. The journal of ext4 waits
-    /// for the data of blocks that a file was given since its last commit, and every sync of another file with it: not for
-    /// these.
+    /// Preallocates blocks up to `len` without changing the length, if the file system supports it.
+    ///
+    /// An ext4 journal commit waits for the data of blocks allocated since the last commit, which delays every sync of other files too. It
+    /// does not wait for preallocated blocks.
     fn reserve(&self, len: u64) -> io::Result<()>;
 }

@@ -1,4 +1,4 @@
-//! What can go wrong on a disk, with the facts an operator needs. This file does not know how a node reacts.
+//! WAL and disk errors, with the details that an operator needs. This module does not decide how a node reacts to them.
 
 use std::io;
 
@@ -7,116 +7,98 @@ use thiserror::Error;
 use crate::class::Class;
 use crate::id::{Index, ReplicaId, ShardId};
 
-/// An error of the `storage` room.
 #[derive(Debug, Error)]
 pub enum StorageError {
-    /// The disk refused an operation.
+    /// A disk operation failed.
     #[error("cannot {action} {file}: {source}")]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// On which file or folder, relative to the data folder.
+        /// The file or directory, relative to the data directory.
         file: String,
-        /// The disk's own words.
         source: io::Error,
     },
-    /// Bytes that had been durable are not what was written.
+    /// Data that was already durable is corrupt.
     #[error(
-        "{file} is damaged at byte {offset} ({why}), below byte {durable} which was durable: the disk changed what it \
-         had confirmed. Nothing was changed. Stop this node, keep its data folder for inspection and give the node an \
-         empty one, so that its replicas are copied from their peers; a cluster of one node needs its folder restored \
-         from a backup"
+        "{file} is damaged at byte {offset} ({why}), although it was synced up to byte {durable}: the disk corrupted durable data. \
+         Nothing was changed. Stop this node, keep its data directory for inspection and give the node an empty one, so that it \
+         copies its replicas from its peers; a single-node cluster must be restored from a backup"
     )]
     Damaged {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// Where in the file the first bad record or header starts.
+        /// The start of the first bad record or header.
         offset: u64,
-        /// The file was known durable up to here.
+        /// The file was known to be durable up to this offset.
         durable: u64,
-        /// What does not fit.
         why: &'static str,
     },
-    /// A segment file of the log is of another version.
+    /// A WAL file has an unsupported format version.
     #[error(
-        "{file} was written by another build of Millpond: the log has version {found} there, and this build reads \
-         {read}. Nothing was changed. Start the build that wrote it, or give this node an empty data folder so that its \
-         replicas are copied from their peers"
+        "{file} was written by another build of Millpond: it has WAL version {found}, but this build reads {read}. Nothing was \
+         changed. Start the build that wrote it, or give this node an empty data directory so that it copies its replicas from its \
+         peers"
     )]
     Version {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// The version found.
         found: u32,
-        /// The version that this build reads.
+        /// The version that this build supports.
         read: u32,
     },
-    /// A segment file of the log is gone.
+    /// A required WAL file is missing.
     #[error(
-        "the log needs its segment of generation {generation}, which no file in {folder} holds: a file was removed or \
-         replaced. Nothing was changed. Put the file back, or give the node an empty data folder so that its replicas \
-         are copied from their peers"
+        "the WAL file of generation {generation} is missing from {folder}: a file was removed or replaced. Nothing was changed. Put \
+         the file back, or give the node an empty data directory so that it copies its replicas from its peers"
     )]
     Missing {
-        /// The folder, relative to the data folder.
+        /// The path, relative to the data directory.
         folder: &'static str,
-        /// The generation that is not there.
         generation: u64,
     },
-    /// The log of one replica has a hole that no torn tail explains.
+    /// A replica's Raft log has a gap that a torn tail cannot explain.
     #[error(
-        "the log of {shard}, replica {replica}, holds no entry {index}. Nothing was changed. Give the node an empty data \
-         folder so that its replicas are copied from their peers"
+        "the Raft log of {shard}, replica {replica}, has a gap at entry {index}. Nothing was changed. Give the node an empty data \
+         directory so that it copies its replicas from its peers"
     )]
     Hole {
-        /// The shard.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
-        /// The first index that is not there.
+        /// The first missing index.
         index: Index,
     },
-    /// The disk has no room for more log. What is stored stays; small records of consensus still go on.
-    #[error("the disk is full: {bytes} bytes cannot be logged. Free space on the disk of the data folder")]
+    /// The WAL cannot grow because the disk is full. Stored data is safe, and small consensus records can still be written.
+    #[error("the disk is full: cannot write {bytes} bytes to the WAL. Free space on the disk of the data directory")]
     Full {
-        /// What was asked for.
         bytes: u64,
     },
-    /// A record that no segment can hold.
-    #[error("a record of {bytes} bytes is above the {bytes_max} that a segment of the log can hold")]
+    /// A record does not fit in a WAL file.
+    #[error("a record of {bytes} bytes exceeds the {bytes_max} bytes that a WAL file can hold")]
     TooLarge {
-        /// Its size.
         bytes: u64,
-        /// The most a segment holds.
         bytes_max: u64,
     },
-    /// Entries that the log does not hold.
-    #[error("the log of {shard}, replica {replica}, does not hold entry {index}")]
+    /// The requested entries are not in the WAL.
+    #[error("the Raft log of {shard}, replica {replica}, does not contain entry {index}")]
     NotHeld {
-        /// The shard.
         shard: ShardId,
-        /// The replica.
         replica: ReplicaId,
-        /// The first entry asked for that is not there.
+        /// The first requested entry that is missing.
         index: Index,
     },
-    /// Bounds of the log that contradict each other.
-    #[error("the log cannot work with {name} = {value}: {why}")]
+    /// The WAL options are inconsistent.
+    #[error("invalid WAL option {name} = {value}: {why}")]
     Options {
-        /// Which bound.
         name: &'static str,
-        /// What it was set to.
         value: u64,
-        /// What it must keep.
+        /// The constraint that was violated.
         why: &'static str,
     },
-    /// An earlier write or sync failed, so that nobody knows what the disk holds.
-    #[error("an earlier write to the log failed: this process must end and recover from what the disk holds")]
+    /// An earlier write or sync failed, so the state on disk is unknown.
+    #[error("an earlier WAL write failed: this process must exit and recover from disk")]
     Poisoned,
 }
 
 impl StorageError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Io { .. }
@@ -131,7 +113,7 @@ impl StorageError {
     }
 }
 
-/// Names the action and the file in an error of the disk.
+/// Returns a function that adds the action and the file to an I/O error.
 pub(crate) fn io_error(action: &'static str, file: &str) -> impl FnOnce(io::Error) -> StorageError {
     move |source| StorageError::Io { action, file: file.to_owned(), source }
 }

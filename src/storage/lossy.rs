@@ -1,16 +1,16 @@
-//! A disk in memory that forgets and tears what was not synced, by a seed. Simulations and tests run on it; nothing
-//! else does. It does not know what is kept on it.
+//! An in-memory disk that loses and tears unsynced writes, deterministically from a seed. Only simulations and tests use it. It does not
+//! interpret the files.
 //!
-//! Per file it holds the content that is durable and the writes since; per folder the names that are durable and the
-//! changes since. A crash decides about each write by itself: it is lost, kept, cut short at a sector, or torn, each
-//! of its sectors of 512 bytes kept or lost by itself. Each change of a name is lost or kept by itself. So the disk is
-//! as free as the contract of [`super::disk`] allows, and more than any real one dares.
+//! For each file it keeps the durable content and the writes since the last sync. For each directory it keeps the durable entries and the
+//! changes since the last sync. On a crash, each write is independently lost, kept, cut short at a sector boundary, or torn (each 512-byte
+//! sector is independently kept or lost). Each directory change is independently lost or kept. This uses all the freedom that the contract
+//! of [`super::disk`] allows, which is more than any real disk does.
 //!
-//! The one lock in this crate is here: a `Disk` is shared, and its calls change it.
+//! Unlike the rest of this crate, it needs a lock, because a `Disk` is shared and its calls mutate it.
 
 #![expect(
     clippy::disallowed_types,
-    reason = "a disk is shared by all who hold its files; the lock stands for the device"
+    reason = "all holders of a disk's files share the disk; the lock models the device"
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,17 +21,16 @@ use super::disk::{Disk, DiskFile, OpenMode};
 
 const SECTOR_BYTES: usize = 512;
 
-/// Random bits that depend on a seed alone (splitmix64).
+/// A seeded pseudorandom number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub struct Draws(u64);
 
 impl Draws {
-    /// Starts over from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -40,13 +39,13 @@ impl Draws {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`; 0 where that is 0.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.draw() % bound.max(1)
     }
 }
 
-/// A change of a file's content that no sync has made durable.
+/// An unsynced change to a file's content.
 #[derive(Clone, Debug)]
 enum Change {
     Write { offset: usize, bytes: Vec<u8> },
@@ -67,7 +66,7 @@ impl Change {
         }
     }
 
-    /// What a crash leaves of it.
+    /// Applies the part of this change that survives a crash.
     fn survive(&self, content: &mut Vec<u8>, draws: &mut Draws) {
         let Self::Write { offset, bytes } = self else {
             if draws.below(2) == 0 {
@@ -127,7 +126,7 @@ impl Naming {
         }
     }
 
-    /// Where the file is afterwards, or was.
+    /// Returns the file's path after the change, or its former path for a removal.
     fn path(&self) -> &str {
         match self {
             Self::Create { path, .. } | Self::Remove { path, .. } | Self::Rename { to: path, .. } => path,
@@ -151,7 +150,7 @@ struct State {
     namings: Vec<Naming>,
     contents: BTreeMap<u64, Content>,
     next_id: u64,
-    /// Counts crashes: files opened before one are dead.
+    /// Incremented by each crash, which invalidates all open files.
     life: u64,
     capacity: u64,
     operations: u64,
@@ -160,7 +159,7 @@ struct State {
 }
 
 impl State {
-    /// Counts an operation that changes the disk; all fail once the power is off.
+    /// Counts a mutating operation. Fails if the power is off.
     fn operate(&mut self) -> io::Result<()> {
         self.powered()?;
         self.operations += 1;
@@ -205,14 +204,14 @@ impl State {
     }
 }
 
-/// A disk in memory. Clones share it.
+/// An in-memory disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub struct LossyDisk {
     state: Arc<Mutex<State>>,
 }
 
 impl LossyDisk {
-    /// An empty disk without bound. The same seed and the same calls give the same losses.
+    /// Creates an empty disk with unlimited capacity. The same seed and the same calls produce the same losses.
     pub fn new(seed: u64) -> Self {
         let state = State {
             draws: Draws::new(seed),
@@ -234,7 +233,7 @@ impl LossyDisk {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The machine stops and starts: what was not synced meets its fate, open files are dead, faults are gone.
+    /// Simulates a host crash and reboot: unsynced changes may be lost or torn, open files become invalid and pending faults are cleared.
     pub fn crash(&self) {
         let mut state = self.state();
         let State { draws, contents, namings, durable_names, .. } = &mut *state;
@@ -257,7 +256,7 @@ impl LossyDisk {
         state.sync_fails_at = None;
     }
 
-    /// The process dies and the machine does not: nothing is lost yet, and open files are dead.
+    /// Simulates a process crash: open files become invalid, but unsynced changes stay pending.
     pub fn kill(&self) {
         let mut state = self.state();
         state.life += 1;
@@ -265,7 +264,7 @@ impl LossyDisk {
         state.sync_fails_at = None;
     }
 
-    /// A disk of its own with what a crash at this moment would leave here of the files whose paths hold `part`.
+    /// Returns a separate disk with the files whose paths contain `part`, as a crash at this point would leave them.
     #[must_use]
     pub fn image(&self, seed: u64, part: &str) -> Self {
         let image = Self::new(seed);
@@ -286,7 +285,7 @@ impl LossyDisk {
         image
     }
 
-    /// The files whose paths hold `part` are gone, durably.
+    /// Durably deletes the files whose paths contain `part`.
     pub fn lose(&self, part: &str) {
         let mut state = self.state();
         state.names.retain(|path, _| !path.contains(part));
@@ -294,18 +293,18 @@ impl LossyDisk {
         state.namings.retain(|naming| !naming.path().contains(part));
     }
 
-    /// After so many more operations that change the disk, each one fails, until [`LossyDisk::crash`].
+    /// Cuts the power after `operations` more mutating operations. Every later operation fails until [`LossyDisk::crash`].
     pub fn power_off_after(&self, operations: u64) {
         let mut state = self.state();
         state.power_off_at = Some(state.operations + operations + 1);
     }
 
-    /// Whether the power went where it was told to, and no crash has followed yet.
+    /// Returns whether a scheduled power loss has happened and no crash has followed yet.
     pub fn is_powered_off(&self) -> bool {
         self.state().powered().is_err()
     }
 
-    /// No fault waits any more, and there is room without bound. What is lost stays lost.
+    /// Cancels pending faults and removes the capacity limit. Data that is already lost stays lost.
     pub fn heal(&self) {
         let mut state = self.state();
         if state.powered().is_ok() {
@@ -315,12 +314,12 @@ impl LossyDisk {
         state.capacity = u64::MAX;
     }
 
-    /// Paths of all files whose names hold `part`, sorted.
+    /// Returns the sorted paths that contain `part`.
     pub fn paths(&self, part: &str) -> Vec<String> {
         self.state().names.keys().filter(|path| path.contains(part)).cloned().collect()
     }
 
-    /// The files below a folder as they read now, on a disk of their own that nothing goes wrong with.
+    /// Returns a separate, fault-free disk with the current content of the files below a directory.
     #[must_use]
     pub fn copied(&self, folder: &str) -> Self {
         let (copy, state) = (Self::new(0), self.state());
@@ -336,36 +335,36 @@ impl LossyDisk {
         copy
     }
 
-    /// The first sync after so many more operations that change the disk fails. What it should have made durable meets
-    /// its fate at once, while reading still shows it, and no later sync tries again.
+    /// Fails the first sync after `operations` more mutating operations. The changes that it covered are immediately lost or torn as in a
+    /// crash. Reads still return them, and later syncs do not retry them.
     pub fn fail_sync_after(&self, operations: u64) {
         let mut state = self.state();
         state.sync_fails_at = Some(state.operations + operations);
     }
 
-    /// Bytes that all files together may have; more meets a full disk.
+    /// Limits the total size of all files. Growing beyond it fails with `StorageFull`.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().capacity = bytes;
     }
 
-    /// Bytes that all files have together.
+    /// Returns the total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.state().used()
     }
 
-    /// Bytes of one file; `None` where there is none.
+    /// Returns a file's size, or `None` if it does not exist.
     pub fn file_bytes(&self, path: &str) -> Option<u64> {
         let state = self.state();
         let content = state.contents.get(&state.id(path).ok()?)?;
         Some(content.current.len() as u64)
     }
 
-    /// Operations so far that changed the disk.
+    /// Returns the number of mutating operations so far.
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
 
-    /// Turns one bit of a file over, durably. `false` where there is no such byte.
+    /// Durably flips one bit of a file. Returns `false` if the byte does not exist.
     pub fn flip_bit(&self, path: &str, offset: u64, bit: u8) -> bool {
         let mut state = self.state();
         let Ok(id) = state.id(path) else { return false };
@@ -439,7 +438,7 @@ impl Disk for LossyDisk {
         state.operate()?;
         let within = |path: &str| path.strip_prefix(from).is_some_and(|rest| rest.starts_with('/'));
         let State { names, durable_names, namings, .. } = &mut *state;
-        // What was not synced is taken for synced: nobody reads a folder that was moved.
+        // Unsynced entries are treated as synced, because nothing reads a directory after it was moved.
         namings.retain(|naming| !within(naming.path()));
         durable_names.retain(|path, _| !within(path));
         let moved: Vec<String> = names.keys().filter(|path| within(path)).cloned().collect();
@@ -488,7 +487,7 @@ struct LossyFile {
 }
 
 impl LossyFile {
-    /// The disk, unless this file was opened in an earlier life of it.
+    /// Locks the disk state. Fails if this file was opened before a crash.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         if state.life == self.life { Ok(state) } else { Err(io::Error::other("opened before a crash")) }
@@ -574,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_survives_every_crash() {
+    fn synced_data_survives_every_crash() {
         let (disk, file) = disk_with(&[7; 5_000]);
         file.sync().unwrap();
         disk.sync_folder("a").unwrap();
@@ -582,11 +581,11 @@ mod tests {
             disk.crash();
             assert_eq!(read(&disk), [7; 5_000]);
         }
-        assert!(file.len().is_err(), "a file opened before a crash is dead");
+        assert!(file.len().is_err(), "a file opened before a crash is invalid");
     }
 
     #[test]
-    fn an_unsynced_write_is_lost_kept_cut_and_torn_by_sectors() {
+    fn an_unsynced_write_is_lost_kept_or_torn_per_sector() {
         let mut fates = BTreeSet::new();
         for seed in 0..600 {
             let disk = LossyDisk::new(seed);
@@ -605,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_was_not_synced_may_be_lost() {
+    fn an_unsynced_file_creation_may_be_lost() {
         let lost = (0..50).filter(|seed| {
             let disk = LossyDisk::new(*seed);
             disk.open("a/b", OpenMode::CreateNew).unwrap();
@@ -616,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_is_not_made_good_by_the_next() {
+    fn a_later_sync_does_not_recover_a_failed_sync() {
         let gone = (0..50).filter(|seed| {
             let disk = LossyDisk::new(*seed);
             let file = disk.open("a/b", OpenMode::CreateNew).unwrap();
@@ -625,7 +624,7 @@ mod tests {
             disk.fail_sync_after(0);
             file.sync().unwrap_err();
             file.sync().unwrap();
-            assert_eq!(read(&disk), [1; 100], "reading shows what is not durable");
+            assert_eq!(read(&disk), [1; 100], "reads return data that is not durable");
             disk.crash();
             read(&disk).is_empty()
         });
@@ -633,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn the_power_and_the_room_run_out_where_they_were_told_to() {
+    fn power_loss_and_a_full_disk_occur_at_the_configured_points() {
         let (disk, file) = disk_with(&[1; 100]);
         disk.set_capacity(150);
         assert_eq!((disk.free_bytes().unwrap(), disk.total_bytes().unwrap()), (50, 150));
@@ -643,7 +642,7 @@ mod tests {
         file.write_at(0, &[&[3; 10]]).unwrap();
         assert!(file.write_at(0, &[&[4; 10]]).is_err() && disk.list("a").is_err() && disk.is_powered_off());
         disk.heal();
-        assert!(disk.is_powered_off(), "only a crash turns it on again");
+        assert!(disk.is_powered_off(), "only a crash restores the power");
         disk.crash();
         assert!(disk.list("a").is_ok());
     }

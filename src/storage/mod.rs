@@ -1,5 +1,5 @@
-//! Storage: the seam to a disk and what Millpond keeps on it. This room does not know what entries mean, when to
-//! seal, or which replica leads.
+//! Storage: the disk abstraction and the files that Millpond keeps on it. This module does not interpret Raft entries, decide when to seal,
+//! or know which replica leads.
 
 pub mod aside;
 pub mod copy;

@@ -1,10 +1,10 @@
-//! Where redb keeps its bytes: on a [`DiskFile`], so that a simulated disk carries it too, or on one that is never
-//! changed. This file does not know what is in the databases.
+//! Storage backends for redb on top of a [`DiskFile`], so that it also runs on a simulated disk. This module does not know what the
+//! databases contain.
 //!
-//! redb writes to a file when it opens it, also without a transaction. [`Overlay`] keeps such writes in memory: an
-//! immutable file stays byte for byte what its manifest says, and one that was copied while open still opens.
+//! redb writes to a file when it opens it, even without a transaction. [`Overlay`] keeps those writes in memory, so an immutable file keeps
+//! matching its manifest, and a file that was transferred while open can still be opened.
 //!
-//! redb calls a backend through a shared reference and expects it to change: the overlay holds a lock for that.
+//! redb mutates a backend through a shared reference, so the overlay needs a lock.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,10 +14,10 @@ use redb::StorageBackend;
 
 use super::disk::DiskFile;
 
-#[expect(clippy::disallowed_types, reason = "redb writes through a shared reference, from the thread that reads")]
+#[expect(clippy::disallowed_types, reason = "redb writes through a shared reference, on the thread that reads")]
 type Lock<T> = std::sync::Mutex<T>;
 
-/// redb on a file.
+/// A redb backend that reads and writes a file.
 #[derive(Debug)]
 pub(super) struct DiskBackend(pub(super) Arc<dyn DiskFile>);
 
@@ -45,7 +45,7 @@ impl StorageBackend for DiskBackend {
 
 const PAGE: u64 = 4_096;
 
-/// redb on a file that is only read: what it writes stays in memory and is gone when it is closed.
+/// A redb backend for a read-only file. Writes are kept in memory and discarded on close.
 #[derive(Debug)]
 pub(super) struct Overlay {
     file: Arc<dyn DiskFile>,
@@ -55,14 +55,13 @@ pub(super) struct Overlay {
 #[derive(Debug)]
 struct State {
     len: u64,
-    /// Bytes of the file that were never cut off by `set_len`.
+    /// The length of the file's prefix that `set_len` has never truncated.
     below: u64,
     /// Changed pages, by page number.
     pages: BTreeMap<u64, Box<[u8]>>,
 }
 
 impl Overlay {
-    /// Takes the file as it is.
     pub(super) fn new(file: Arc<dyn DiskFile>) -> io::Result<Self> {
         let len = file.len()?;
         Ok(Self { file, state: Lock::new(State { len, below: len, pages: BTreeMap::new() }) })
@@ -72,7 +71,7 @@ impl Overlay {
         self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// The file's bytes; zeros above what it has.
+    /// Reads from the underlying file, with zeros beyond its visible length.
     fn read_below(&self, state: &State, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let there = usize::try_from(state.below.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
         let (from_file, zeros) = out.split_at_mut(there);
@@ -81,13 +80,13 @@ impl Overlay {
     }
 }
 
-/// The parts of `offset..offset + len` by page: page number, range within the page, range within the whole.
+/// Splits `offset..offset + len` into pages. Yields the page number, the range within the page and the range within the buffer.
 fn pages(offset: u64, len: usize) -> impl Iterator<Item = (u64, std::ops::Range<usize>, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let within = usize::try_from(at % PAGE).expect("below a page");
-        let size = (usize::try_from(PAGE).expect("small") - within).min(len - done);
+        let within = usize::try_from(at % PAGE).expect("less than the page size");
+        let size = (usize::try_from(PAGE).expect("the page size fits in usize") - within).min(len - done);
         let part = (at / PAGE, within..within + size, done..done + size);
         done += size;
         (size > 0).then_some(part)
@@ -118,7 +117,7 @@ impl StorageBackend for Overlay {
         if len < state.len {
             state.below = state.below.min(len);
             state.pages.split_off(&len.div_ceil(PAGE));
-            let cut = usize::try_from(len % PAGE).expect("below a page");
+            let cut = usize::try_from(len % PAGE).expect("less than the page size");
             if let Some(last) = state.pages.get_mut(&(len / PAGE)) {
                 last[cut..].fill(0);
             }
@@ -140,7 +139,7 @@ impl StorageBackend for Overlay {
             let mut bytes = match state.pages.remove(&page) {
                 Some(bytes) => bytes,
                 None => {
-                    let mut bytes = vec![0; usize::try_from(PAGE).expect("small")].into_boxed_slice();
+                    let mut bytes = vec![0; usize::try_from(PAGE).expect("the page size fits in usize")].into_boxed_slice();
                     self.read_below(&state, page * PAGE, &mut bytes)?;
                     bytes
                 }
@@ -177,7 +176,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn an_overlay_reads_as_if_the_file_were_written_and_leaves_it(steps in prop::collection::vec(step(), 0..12)) {
+        fn an_overlay_behaves_like_a_writable_file_and_leaves_the_file_unchanged(steps in prop::collection::vec(step(), 0..12)) {
             let disk = LossyDisk::new(1);
             let original: Vec<u8> = (0..10_000_u32).map(|at| at.to_le_bytes()[0] | 1).collect();
             disk.open("f", OpenMode::CreateNew).unwrap().write_at(0, &[&original]).unwrap();

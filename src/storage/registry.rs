@@ -1,17 +1,16 @@
-//! What a node knows of itself: `meta.redb` with its identity, and the roster of the replicas that have begun on it.
+//! A node's local metadata, `meta.redb`: its identity and the list of replicas that have started on it.
 //!
-//! One table. `blobs`, from a name to bytes, holds `identity` and `roster`, which only the caller reads; both are empty
-//! on a blank node. Each value is preceded by u64 xxh3-64 of the table's name, the key and the value; little-endian;
-//! verified at each read. The keys are there from the first commit on: redb does not find a key that was damaged, and a
-//! node that took that for "none yet" would forget who it is, or which replicas it had, and vote twice.
+//! The single table, `blobs`, maps names to bytes that only the caller interprets. It contains `identity` and `roster`, both empty on an
+//! uninitialized node. Each value is prefixed with the little-endian u64 xxh3-64 of the table name, key and value, which is verified on
+//! every read. Both keys exist from the first commit, so a missing key means corruption. redb reports a corrupt key as not found, and a
+//! node that treated this as uninitialized would forget its identity or its replicas and could vote twice.
 //!
-//! Two more came later and may be absent: `ages`, by which an older copy of the folder is known, and `aside`, which says that the
-//! folder is to be set aside at the next start, and why. Builds before them pass both over. A node that takes damaged ages for
-//! none is taken for an older copy of itself, which costs a copy and no promise.
+//! Two keys are optional, and older builds ignore them. `ages` holds the generations that detect a stale copy of the data directory.
+//! `aside` holds the reason to quarantine the directory at the next start. If a corrupt `ages` key reads as absent, the node is treated as
+//! a stale copy, which costs a transfer but violates no guarantee.
 //!
-//! The file is made under a temporary name and renamed; every commit is durable and repaired quickly. redb keeps two
-//! commits and a bit says which is the last one; a value is committed twice, so that both say the same. This file
-//! does not know what the values say.
+//! The file is created under a temporary name and then renamed. Every commit is durable and uses redb's quick repair. redb keeps the last
+//! two commits and selects one with a single bit, so each value is committed twice to make both agree.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -31,13 +30,13 @@ const ROSTER: &str = "roster";
 const AGES: &str = "ages";
 const ASIDE: &str = "aside";
 
-/// Commits of one value: redb keeps two.
+/// The number of times that each value is committed, because redb keeps two commits.
 const COMMITS: usize = 2;
 
 /// The node's `meta.redb`, open for reading and writing. Calls block.
 pub struct Registry {
     disk: Arc<dyn Disk>,
-    /// `None` while it is opened again.
+    /// `None` while the database is being reopened.
     database: Option<Database>,
 }
 
@@ -47,7 +46,7 @@ impl Drop for Registry {
     }
 }
 
-/// redb tidies up when it is closed, and breaks its assertions on a damaged file. What was read stays true.
+/// Closes the database, ignoring panics: redb's cleanup can fail its assertions on a damaged file. Values already read remain valid.
 fn close(database: &mut Option<Database>) {
     let database = database.take();
     let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
@@ -60,7 +59,7 @@ impl std::fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// Opens the file, or makes it where there is none.
+    /// Opens the file, creating it if it does not exist.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Self, SnapshotError> {
         let file = match disk.open(FILE, OpenMode::ReadWrite) {
             Ok(file) => file,
@@ -80,42 +79,42 @@ impl Registry {
         Ok(Self { disk: Arc::clone(disk), database })
     }
 
-    /// The identity as it was stored; `None` on a blank node.
+    /// Returns the stored identity, or `None` on an uninitialized node.
     pub fn identity(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         self.value(IDENTITY)
     }
 
-    /// Stores the identity, durable when it returns.
+    /// Durably stores the identity.
     pub fn set_identity(&mut self, identity: &[u8]) -> Result<(), SnapshotError> {
         self.set(IDENTITY, identity)
     }
 
-    /// The roster as it was stored; `None` where no replica has begun.
+    /// Returns the stored list of local replicas, or `None` if no replica has started.
     pub fn roster(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         self.value(ROSTER)
     }
 
-    /// Stores the roster, durable when it returns.
+    /// Durably stores the list of local replicas.
     pub fn set_roster(&mut self, roster: &[u8]) -> Result<(), SnapshotError> {
         self.set(ROSTER, roster)
     }
 
-    /// The ages of folders as they were stored; `None` where no build that keeps them has run.
+    /// Returns the stored data directory generations, or `None` if no build that tracks them has run.
     pub fn ages(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         self.read(AGES)
     }
 
-    /// Stores the ages, durable when it returns.
+    /// Durably stores the data directory generations.
     pub fn set_ages(&mut self, ages: &[u8]) -> Result<(), SnapshotError> {
         self.set(AGES, ages)
     }
 
-    /// Why the folder is to be set aside; `None` where it is not.
+    /// Returns the reason to quarantine the data directory, or `None` if it is not marked for quarantine.
     pub fn aside(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         self.read(ASIDE)
     }
 
-    /// Says that the folder is to be set aside, durable when it returns.
+    /// Durably marks the data directory for quarantine.
     pub fn set_aside(&mut self, why: &str) -> Result<(), SnapshotError> {
         self.set(ASIDE, why.as_bytes())
     }
@@ -135,7 +134,7 @@ impl Registry {
     }
 
     fn set(&mut self, key: &'static str, value: &[u8]) -> Result<(), SnapshotError> {
-        assert!(!value.is_empty(), "an empty value is none");
+        assert!(!value.is_empty(), "an empty value would read as unset");
         for _ in 0..COMMITS {
             self.on("write", |database| {
                 let mut transaction = database.begin_write()?;
@@ -147,8 +146,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Works on the database. redb does nothing any more once the disk refused it something, be it only for want of room:
-    /// then it is opened again.
+    /// Runs `act` on the database. After any I/O error, even a full disk, redb rejects all operations, so this reopens it and retries once.
     fn on<T>(
         &mut self,
         what: &'static str,
@@ -159,24 +157,23 @@ impl Registry {
             if held.is_none() {
                 *held = Some(database_of(self.disk.open(FILE, OpenMode::ReadWrite).map_err(failed("open", FILE))?)?);
             }
-            let database = held.as_ref().expect("it was just looked at");
+            let database = held.as_ref().expect("the database was just opened");
             match catch_unwind(AssertUnwindSafe(|| act(database))) {
                 Ok(Err(redb::Error::PreviousIo)) if !last => close(held),
                 Ok(result) => return result.map_err(refused(what, FILE)),
                 Err(_) => return Err(damaged("redb cannot read it")),
             }
         }
-        unreachable!("the second round returns")
+        unreachable!("the second attempt always returns")
     }
 }
 
-/// Opens the database in a file that is there. redb would make a blank one of an empty file, and the node would forget who
-/// it is.
+/// Opens the database in an existing file. Rejects an empty file, which redb would initialize, making the node forget its identity.
 fn database_of(file: Arc<dyn DiskFile>) -> Result<Database, SnapshotError> {
-    if file.is_empty().map_err(failed("measure", FILE))? {
+    if file.is_empty().map_err(failed("get the size of", FILE))? {
         return Err(damaged("it is empty"));
     }
-    // redb trusts its file; a damaged one may break its assertions.
+    // redb trusts its file, so a damaged one may fail its assertions.
     catch_unwind(AssertUnwindSafe(|| database_on(file, FILE))).unwrap_or_else(|_| Err(damaged("redb cannot read it")))
 }
 
@@ -184,7 +181,7 @@ fn damaged(part: &str) -> SnapshotError {
     SnapshotError::Damaged { file: FILE.to_owned(), part: part.to_owned() }
 }
 
-/// The bytes under which a value is kept.
+/// Prefixes a value with its checksum.
 fn stored(key: &str, value: &[u8]) -> Vec<u8> {
     [&sum(key, value).to_le_bytes(), value].concat()
 }
@@ -209,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_outlives_a_crash() {
+    fn an_identity_survives_a_crash() {
         let disk = LossyDisk::new(1);
         let mut registry = open(&disk).unwrap();
         assert_eq!(registry.identity().unwrap(), None);
@@ -221,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_builds_did_not_keep_may_be_absent() {
+    fn optional_keys_may_be_absent() {
         let disk = LossyDisk::new(5);
         let mut registry = open(&disk).unwrap();
         assert_eq!((registry.ages().unwrap(), registry.aside().unwrap()), (None, None));
@@ -234,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_disk_refused_is_stored_once_there_is_room() {
+    fn a_write_that_failed_on_a_full_disk_succeeds_once_space_is_free() {
         let disk = LossyDisk::new(9);
         let mut registry = open(&disk).unwrap();
         registry.set_identity(b"me").unwrap();
@@ -249,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_file_or_one_of_zeros_is_an_error_not_a_blank_node() {
+    fn an_empty_or_zeroed_file_is_an_error_and_not_an_uninitialized_node() {
         let disk = LossyDisk::new(2);
         drop(open(&disk).unwrap());
         let file = disk.open(FILE, OpenMode::ReadWrite).unwrap();
@@ -259,10 +256,10 @@ mod tests {
         assert!(matches!(open(&disk), Err(SnapshotError::Damaged { .. })));
     }
 
-    /// More than redb needs for one identity; what asks for more is damage.
+    /// More than redb needs for one identity. Only a damaged file makes it allocate more.
     const FILE_BYTES_MAX: u64 = 8 << 20;
 
-    /// The file of a node that knows who it is: closed, or left as a killed process leaves it.
+    /// Returns the file of an initialized node, either closed cleanly or as a killed process leaves it.
     fn written(closed: bool) -> Vec<u8> {
         let disk = LossyDisk::new(3);
         let mut registry = open(&disk).unwrap();
@@ -288,7 +285,7 @@ mod tests {
         }
     }
 
-    /// Turns a bit over, reads, and turns it back. Whether the damage was reported.
+    /// Flips a bit, reads the registry and restores the bit. Returns whether the damage was reported.
     fn flipped(bytes: &mut [u8], offset: usize, bit: u8) -> bool {
         bytes[offset] ^= 1 << bit;
         let read = read(bytes);
@@ -302,7 +299,7 @@ mod tests {
         reported
     }
 
-    /// Where the file says which commit is the last one, and where it names the table and the keys.
+    /// Returns the offsets of the bytes that select the last commit and that name the table and the keys.
     fn telling(bytes: &[u8]) -> impl Iterator<Item = usize> {
         let names = [&b"blobs"[..], IDENTITY.as_bytes(), ROSTER.as_bytes()];
         let named = move |at: usize| {
@@ -312,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bit_that_tells_where_the_identity_is_makes_it_a_blank_node() {
+    fn no_bit_flip_in_the_header_or_key_names_loses_the_identity_silently() {
         for closed in [true, false] {
             let mut bytes = written(closed);
             let telling: Vec<usize> = telling(&bytes).collect();
@@ -326,9 +323,9 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn no_flipped_bit_makes_it_a_blank_node(closed: bool, at: prop::sample::Index, bit in 0..8_u8) {
+        fn no_bit_flip_loses_the_identity_silently(closed: bool, at: prop::sample::Index, bit in 0..8_u8) {
             let mut bytes = written(closed);
-            // Pages that were never written hold nothing to lose.
+            // Skip bytes that were never written.
             let used: Vec<usize> = (0..bytes.len()).filter(|offset| bytes[*offset] != 0).collect();
             flipped(&mut bytes, used[at.index(used.len())], bit);
         }
@@ -338,7 +335,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn what_was_stored_is_there_after_any_crash(seed in any::<u64>(), after in 0_u64..80) {
+        fn a_stored_value_survives_any_crash(seed in any::<u64>(), after in 0_u64..80) {
             let disk = LossyDisk::new(seed);
             disk.power_off_after(after);
             let mut stored = None;
@@ -353,7 +350,7 @@ mod tests {
             disk.crash();
             let mut registry = open(&disk).unwrap();
             let found = registry.identity().unwrap().map(|identity| identity[0]);
-            // A commit that failed may have happened.
+            // A commit that returned an error may still have taken effect.
             prop_assert!(found >= stored && found <= Some(stored.map_or(0, |value| value + 1)), "{found:?} {stored:?}");
         }
     }

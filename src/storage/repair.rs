@@ -1,16 +1,14 @@
-//! The files of a group that are not what a manifest says: finding them, and putting whole ones in their place. This
-//! file does not know where whole ones come from, nor when to look.
+//! Detects a group's files that do not match their manifest, and installs intact replacements. This module does not know where replacements
+//! come from or when to scrub.
 //!
-//! A segment that is read through goes piece by piece, so that nobody who works in the folder waits for long. What replaces
-//! a damaged file is made beside it, under [`copy_name`], by `super::copy::append` and `measure`; installing renames it
-//! over the damaged one.
+//! A segment is scrubbed in chunks, so that other work in the directory is never blocked for long. A replacement is written next to the
+//! damaged file under [`copy_name`], using `super::copy::append` and `measure`, and then renamed over it.
 //!
-//! Two replicas may encode the same records into different bytes, and a copy of a segment has the same name as the damaged
-//! one. So where its bytes are others than those that the newest snapshot here names, the snapshot is written anew, after
-//! the file has its name. A crash between the two leaves a snapshot that names other bytes than those that are there. No
-//! order avoids that with two files; it is harmless because a segment proves itself: [`open`] and [`assess`] take one
-//! whose checksums all hold and whose records have the digest that the snapshot names for what it is, and
-//! [`Assessment::Other`] says that only the snapshot has to be written. Nothing is ever taken for whole by its name.
+//! Two replicas may encode the same records differently, and a replacement has the same name as the damaged segment. If its bytes differ
+//! from those that the newest local snapshot describes, the snapshot is rewritten after the rename. A crash between the two steps leaves a
+//! snapshot that does not match the file, and no ordering of two files avoids that. It is harmless because segments are self-verifying:
+//! [`open`] and [`assess`] accept a segment if all its checksums are valid and its record digest matches the snapshot.
+//! [`Assessment::Other`] then reports that only the snapshot needs rewriting. A file is never trusted by its name only.
 
 use std::fmt;
 use std::io;
@@ -27,19 +25,16 @@ use crate::id::{Index, Offset, ShardId};
 
 pub(super) const COPY: &str = ".mend";
 
-/// Why files could not be looked at or put in their place. Damage is none of these: it is an answer.
+/// A failure to check or replace files. Finding damage is a normal result, not an error.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// A snapshot cannot be read or written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A segment cannot be read.
     #[error(transparent)]
     Segment(#[from] SegmentError),
 }
 
 impl RepairError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Snapshot(error) => error.class(),
@@ -48,14 +43,13 @@ impl RepairError {
     }
 }
 
-/// A file that is not what was written.
+/// A description of a damaged file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The file, relative to the data folder.
+    /// The path, relative to the data directory.
     pub file: String,
-    /// The byte from which on it is damaged, as far as that is known.
+    /// The offset at which the damage starts, if known.
     pub at: Option<u64>,
-    /// What was found.
     pub why: String,
 }
 
@@ -78,16 +72,16 @@ impl fmt::Display for Damage {
     }
 }
 
-/// A segment as a replica that starts finds it.
+/// The result of opening a segment at replica startup.
 #[derive(Debug)]
 pub enum Opened {
-    /// It can be read, by the manifest or, where its checksums all hold, by itself.
+    /// The segment matches its manifest, or is a valid, different encoding of the same records.
     Readable(Segment),
-    /// It cannot be read; the stand-in, and why.
+    /// The segment is unreadable. Holds its placeholder and the reason.
     Lost(Segment, Damage),
 }
 
-/// Opens a segment that a snapshot names, or its stand-in where it is damaged or gone.
+/// Opens a segment that a snapshot references, or returns a placeholder if it is damaged or missing.
 pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Opened, SegmentError> {
     let error = match Segment::open(disk, shard, meta) {
         Ok(segment) => return Ok(Opened::Readable(segment)),
@@ -103,7 +97,7 @@ pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Opene
     })
 }
 
-/// The segment of this name where it proves itself: of the records that `meta` names, in whatever bytes.
+/// Opens the segment if it is a valid encoding of the records in `meta`, even if its length and hash differ.
 fn proven(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<Segment>, SegmentError> {
     let path = format!("{}/{}", folder(shard), meta.name());
     let io = |action: &'static str| {
@@ -111,7 +105,7 @@ fn proven(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<
         move |source| SegmentError::Io { action, file, source }
     };
     let bytes = match disk.open(&path, OpenMode::Read) {
-        Ok(file) => file.len().map_err(io("measure"))?,
+        Ok(file) => file.len().map_err(io("get the size of"))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io("open")(error)),
     };
@@ -129,7 +123,7 @@ fn proven(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Option<
     }
 }
 
-/// A segment that is being read through.
+/// An incremental scrub of one segment.
 pub struct Reading {
     shard: ShardId,
     segment: Segment,
@@ -143,18 +137,16 @@ impl fmt::Debug for Reading {
     }
 }
 
-/// What is known of a file so far.
+/// The state of a scrub after one step.
 #[derive(Debug)]
 pub enum Read {
-    /// There is more to read.
     More(Reading),
-    /// Every byte is what the manifest says.
+    /// The file matches its manifest.
     Whole,
-    /// It is not.
     Damaged(Damage),
 }
 
-/// Opens a segment to read it through.
+/// Starts scrubbing a segment.
 pub fn read(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Read, SegmentError> {
     match Segment::open(disk, shard, meta) {
         Ok(segment) => Ok(Read::More(Reading { shard, segment, hash: Box::default(), at: 0 })),
@@ -164,12 +156,12 @@ pub fn read(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Read,
 }
 
 impl Reading {
-    /// Bytes of the next piece, of at most `piece`.
+    /// Returns the size of the next chunk, at most `piece`.
     pub fn next(&self, piece: usize) -> usize {
         piece.min(usize::try_from(self.segment.meta().bytes - self.at).unwrap_or(piece))
     }
 
-    /// Reads a piece of at most so many bytes.
+    /// Reads and hashes the next chunk, of at most `piece` bytes.
     pub fn step(mut self, piece: usize) -> Result<Read, SegmentError> {
         let meta = *self.segment.meta();
         let mut bytes = vec![0; self.next(piece)];
@@ -190,7 +182,7 @@ impl Reading {
             return Ok(Read::Whole);
         }
         match self.segment.verify() {
-            // The disk gave other bytes this time.
+            // The read error was transient: a second read returned the right bytes.
             Ok(()) => Ok(Read::Whole),
             Err(error) if error.is_damage() => Ok(Read::Damaged(Damage::of(self.shard, &meta, &error))),
             Err(error) => Err(error),
@@ -198,21 +190,20 @@ impl Reading {
     }
 }
 
-/// What is to be done about a segment.
+/// The result of checking a segment, which determines the repair.
 #[derive(Debug)]
 pub enum Assessment {
-    /// The newest snapshot here does not name it: nothing.
+    /// The newest local snapshot does not reference it. No repair is needed.
     Unnamed,
-    /// It is what the newest snapshot says: nothing.
+    /// It matches the newest snapshot. No repair is needed.
     Whole(Segment),
-    /// It holds the records that the newest snapshot names in other bytes, and is whole: the snapshot is to be written
-    /// anew, by [`name_as_it_is`].
+    /// It is intact and has the right records, but in a different encoding. [`name_as_it_is`] must rewrite the snapshot.
     Other(Segment),
-    /// It is damaged or gone: a copy is needed.
+    /// It is damaged or missing and must be fetched from another replica.
     Damaged(SegmentMeta, Damage),
 }
 
-/// Looks at the segment of these offsets, all of it. It takes as long as reading the file does.
+/// Fully checks the segment with these offsets. Reads the whole file.
 pub fn assess(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Result<Assessment, RepairError> {
     let Some((_, meta)) = named(disk, shard, offsets)? else { return Ok(Assessment::Unnamed) };
     let error = match Segment::open(disk, shard, &meta).and_then(|segment| segment.verify().map(|()| segment)) {
@@ -226,7 +217,7 @@ pub fn assess(disk: &dyn Disk, shard: ShardId, offsets: (Offset, Offset)) -> Res
     })
 }
 
-/// The newest whole snapshot, and what it says of the segment of these offsets.
+/// Returns the newest intact snapshot and its entry for the segment with these offsets.
 fn named(
     disk: &dyn Disk,
     shard: ShardId,
@@ -237,12 +228,12 @@ fn named(
     Ok(meta.map(|meta| (stored, meta)))
 }
 
-/// The name under which the copy that shall replace a file is made, without the ending of unfinished ones.
+/// Returns the name of the replacement for file `name`, without the `.part` suffix.
 pub fn copy_name(name: &str) -> String {
     format!("{name}{COPY}")
 }
 
-/// Removes copies that an earlier life left.
+/// Deletes replacement files left by an earlier incarnation.
 pub fn discard(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     let (folder, end) = (folder(shard), format!("{COPY}{PART}"));
     for name in disk.list(&folder).map_err(failed("list", &folder))?.iter().filter(|name| name.ends_with(&end)) {
@@ -252,18 +243,20 @@ pub fn discard(disk: &dyn Disk, shard: ShardId) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-/// What came of putting a copy in its place.
+/// The result of installing a replacement.
 #[derive(Debug)]
 pub enum Mended<T> {
-    /// It is there, durable.
+    /// The replacement is installed and durable.
     Done(T),
-    /// It is no copy of what is missing, or nothing misses it any more; it was removed and nothing else changed.
+    /// The replacement does not match or is no longer needed. It was deleted and nothing else changed.
     Unfit(String),
 }
 
-/// Puts copies of segments, complete and measured as `copy` says, in the place of those that hold the same records here:
-/// mostly of a damaged one. Where the two replicas have not merged the same segments, the snapshot names others from then on;
-/// the files of those before are removed by whoever removes what no snapshot names.
+/// Replaces local segments, usually one damaged segment, with fully fetched segments that hold the same records. `copies` gives their
+/// expected lengths and hashes.
+///
+/// If the two replicas compacted differently, the snapshot is rewritten to reference the new segments. The old files are left for the
+/// cleanup of unreferenced segments.
 pub fn install_segments(
     disk: &dyn Disk,
     shard: ShardId,
@@ -277,23 +270,23 @@ pub fn install_segments(
     };
     let latest = snapshot::latest(disk, shard)?.newest;
     let (Some(mut stored), Some(all)) = (latest, SegmentMeta::joined(copies)) else {
-        return unfit("nothing here can be replaced by it");
+        return unfit("there is no local segment to replace");
     };
     let named = &mut stored.snapshot.segments;
     let Some(within) = segments_within(named, all.offsets(), |meta| meta) else {
-        return unfit("the newest snapshot here does not name it any more");
+        return unfit("the newest local snapshot no longer references it");
     };
     let own = &named[within.clone()];
     if SegmentMeta::joined(own).is_none_or(|own| own.digest != all.digest) {
-        return unfit("the copy holds other records");
+        return unfit("the replacement has different records");
     }
     for copy in copies {
         if copy::measure(disk, shard, &part(copy))? != Some(Measured { bytes: copy.bytes, hash: copy.hash }) {
-            return unfit("the copy is not what was announced");
+            return unfit("the replacement does not match its manifest");
         }
     }
     let metas = match (own, copies) {
-        // The rest of what a manifest says follows from the records; what is kept is what this replica said of them.
+        // The other manifest fields depend only on the records, so keep this replica's values.
         ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
         _ => copies.to_vec(),
     };
@@ -309,7 +302,7 @@ pub fn install_segments(
     Ok(Mended::Done(segments))
 }
 
-/// Makes the newest snapshot name a segment as it is, where it does not yet.
+/// Rewrites the newest snapshot to describe the segment as `meta`, unless it already does.
 pub fn name_as_it_is(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<(), RepairError> {
     let Some((mut stored, own)) = named(disk, shard, (meta.from, meta.to))? else { return Ok(()) };
     if own != *meta {
@@ -321,18 +314,18 @@ pub fn name_as_it_is(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Res
     Ok(())
 }
 
-/// What a round of looking goes through.
+/// The files that one scrub round checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The snapshot that is damaged and newer than every whole one, if there is one.
+    /// A damaged snapshot that is newer than every intact one, if any.
     pub damaged: Option<(Index, Damage)>,
-    /// Bytes of the newest whole snapshot, which was read.
+    /// The size of the newest intact snapshot, which has already been read.
     pub bytes: u64,
-    /// The segments that it names, in order of offsets.
+    /// The segments that it references, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 
-/// Reads the snapshots of a group. The metadata group names no segments.
+/// Reads a group's snapshots and lists the files to scrub. The metadata group has no segments.
 pub fn files(disk: &dyn Disk, shard: ShardId) -> Result<Files, SnapshotError> {
     let latest = snapshot::latest(disk, shard)?;
     let damaged = latest.damaged.into_iter().next().map(|(index, error)| {
@@ -341,12 +334,12 @@ pub fn files(disk: &dyn Disk, shard: ShardId) -> Result<Files, SnapshotError> {
     });
     let Some(stored) = latest.newest else { return Ok(Files { damaged, ..Files::default() }) };
     let path = snapshot::path(shard, stored.snapshot.position.index);
-    let bytes = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("measure", &path))?;
+    let bytes = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("get the size of", &path))?;
     Ok(Files { damaged, bytes, segments: stored.snapshot.segments })
 }
 
-/// Puts the copy of a snapshot, complete and measured as `fits` says, in the place of a damaged one of the same position.
-/// Segments that are here in other bytes than the copy names stay and are named.
+/// Replaces a damaged snapshot with a fully fetched one at the same position. `fits` gives its expected length and hash. Local segments
+/// with a different encoding are kept, and the snapshot is rewritten to reference them.
 pub fn install_snapshot(
     disk: &dyn Disk,
     shard: ShardId,
@@ -360,10 +353,10 @@ pub fn install_snapshot(
         Ok(Mended::Unfit(why))
     };
     if files(disk, shard)?.damaged.is_none_or(|(damaged, _)| damaged != position.index) {
-        return unfit(format!("{name} is not missed any more"));
+        return unfit(format!("{name} no longer needs repair"));
     }
     if copy::measure(disk, shard, &part)? != Some(fits) {
-        return unfit(format!("the copy of {name} is not what was announced"));
+        return unfit(format!("the replacement for {name} does not match its manifest"));
     }
     let mut stored = match snapshot::read_from(disk, format!("{}/{part}", folder(shard)), shard, position.index) {
         Ok(stored) => stored,
@@ -371,7 +364,7 @@ pub fn install_snapshot(
         Err(error) => return Err(error.into()),
     };
     if stored.snapshot.position != position {
-        return unfit(format!("the copy of {name} is of another term"));
+        return unfit(format!("the replacement for {name} has a different term"));
     }
     if own_bytes(disk, &mut stored.snapshot)? {
         snapshot::write(disk, &stored.snapshot, &stored.conf)?;
@@ -382,7 +375,7 @@ pub fn install_snapshot(
     Ok(Mended::Done(()))
 }
 
-/// Names segments as they are here. Whether one is here in other bytes.
+/// Updates the snapshot's entries to match the local segment files. Returns whether any entry changed.
 fn own_bytes(disk: &dyn Disk, snapshot: &mut ShardSnapshot) -> Result<bool, SegmentError> {
     let mut others = false;
     for meta in &mut snapshot.segments {

@@ -1,23 +1,23 @@
-//! A sealed segment: a file of immutable blocks and their index, written once. This file does not know what is in a
-//! block: the writer is told what each spans, and a reader gets back the bytes that were written or an error.
+//! A sealed segment: a file of immutable blocks and their index, written once. This module does not interpret blocks. The writer is given
+//! each block's summary, and a reader gets either the bytes that were written or an error.
 //!
 //! `shards/<shard>/<from>-<to>.blocks`, all numbers little-endian:
 //!
 //! ```text
-//! head    16 bytes: u32 magic "MPSG", u8 version 1, three zero bytes, u32 shard, u32 crc32c of the 12 bytes before
-//! blocks  one after the other, without a gap
-//! index   u32 streams, and each stream as crate::record::Stream writes it; u32 blocks, and of each:
+//! header  16 bytes: u32 magic "MPSG", u8 version 1, three zero bytes, u32 shard, u32 crc32c of the preceding 12 bytes
+//! blocks  contiguous, without gaps
+//! index   u32 stream count, then each stream as crate::record::Stream encodes it; u32 block count, then for each block:
 //!           u64 position in the file   u32 length                    u64 xxh3-64 of its bytes
 //!           u64 lowest offset          u64 highest offset            u64 rows
 //!           i64 earliest time          i64 latest time               u64 raw bytes
-//!           u32 streams, and of each the u32 index of the stream above, ascending
-//! foot    56 bytes: u64 position of the index, u64 its length, u128 digest of the records,
-//!         u128 xxh3-128 of head, index and the foot up to here, u32 zero, u32 magic "MPSF"
+//!           u32 stream count, then each stream's u32 index in the list above, ascending
+//! footer  56 bytes: u64 position of the index, u64 its length, u128 digest of the records,
+//!         u128 xxh3-128 of the header, the index and the footer up to here, u32 zero, u32 magic "MPSF"
 //! ```
 //!
-//! It is written under a temporary name, synced, renamed and its folder synced: a file of that name is whole. A block
-//! is verified at every read, the index when the file is opened, the whole file by [`Segment::verify`]. A segment that
-//! cannot be opened has a stand-in, [`Segment::lost`], so that what it held is missed loudly and only where it is asked for.
+//! The file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
+//! complete. Blocks are verified on every read, the index on open, and the whole file by [`Segment::verify`]. A segment that cannot be
+//! opened is represented by a placeholder, [`Segment::lost`], so that only reads of its records fail, and with an explicit error.
 
 mod index;
 mod writer;
@@ -42,68 +42,60 @@ use crate::record::{Stream, Summary};
 
 const HEAD: usize = 16;
 const FOOT: usize = 56;
-/// Where the foot's checksum lies.
+/// The offset of the checksum within the footer.
 const SUM: usize = 32;
 const MAGIC: &[u8; 4] = b"MPSG";
 const MAGIC_END: &[u8; 4] = b"MPSF";
 const VERSION: u8 = 1;
 const READ_BYTES: usize = 1 << 20;
 
-/// What can go wrong with a segment.
 #[derive(Debug, thiserror::Error)]
 pub enum SegmentError {
-    /// The disk refused an operation.
+    /// A disk operation failed.
     #[error("cannot {action} {file}: {source}")]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// On which file or folder, relative to the data folder.
+        /// The file or directory, relative to the data directory.
         file: String,
-        /// The disk's own words.
         source: io::Error,
     },
-    /// One block's bytes are not what was written. Read its offsets from another replica.
-    #[error("{file} is damaged in block {block} at byte {position}: {range} must come from another replica")]
+    /// A block is corrupt. Its records must be read from another replica.
+    #[error("{file} is damaged in block {block} at byte {position}: {range} must be read from another replica")]
     DamagedBlock {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// Which block.
         block: usize,
-        /// Where it starts in the file.
+        /// The block's position in the file.
         position: u64,
-        /// What was in it.
         range: LostRange,
     },
     /// The segment could not be opened when its replica started.
-    #[error("{file} could not be opened ({why}): {range} must come from another replica")]
+    #[error("{file} could not be opened ({why}): {range} must be read from another replica")]
     Lost {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// What was found.
         why: Arc<str>,
-        /// What is in it.
         range: LostRange,
     },
-    /// Something else than a block's bytes is not what was written.
+    /// The file is corrupt outside its blocks, or does not match its manifest.
     #[error("{file} is damaged: {part}. It must be copied from another replica")]
     Damaged {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// What does not fit.
+        /// The damaged part or the failed check.
         part: &'static str,
     },
-    /// Written by a newer version.
-    #[error("{file} has version {found}; this version reads {VERSION}: upgrade this node")]
+    /// The file was written by a newer version.
+    #[error("{file} has format version {found}, but this build reads version {VERSION}: upgrade this node")]
     Version {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// The version found.
         found: u8,
     },
 }
 
 impl SegmentError {
-    /// Damage is repaired from another replica; what the disk refuses, an operator must see.
+    /// Returns the error class. Damage can be repaired from another replica and a full disk can clear. Other errors need an operator.
     pub fn class(&self) -> Class {
         match self {
             Self::DamagedBlock { .. } | Self::Lost { .. } | Self::Damaged { .. } => Class::Retry,
@@ -112,7 +104,7 @@ impl SegmentError {
         }
     }
 
-    /// Whether the file is not what a manifest says: changed, cut short or gone. Another replica's copy mends it.
+    /// Returns whether the file is corrupt, truncated or missing, which a transfer from another replica can repair.
     pub fn is_damage(&self) -> bool {
         match self {
             Self::DamagedBlock { .. } | Self::Lost { .. } | Self::Damaged { .. } => true,
@@ -122,16 +114,13 @@ impl SegmentError {
     }
 }
 
-/// What a damaged part of a segment held.
+/// The offsets and time range covered by a damaged part of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostRange {
-    /// The lowest offset.
     pub first: Offset,
-    /// The highest offset.
     pub last: Offset,
-    /// The earliest time, in nanoseconds since the Unix epoch.
+    /// Nanoseconds since the Unix epoch.
     pub earliest: i64,
-    /// The latest time.
     pub latest: i64,
 }
 
@@ -153,7 +142,7 @@ impl fmt::Display for LostRange {
     }
 }
 
-/// The folder of a shard, relative to the data folder.
+/// Returns a shard's directory, relative to the data directory.
 pub fn folder(shard: ShardId) -> String {
     if shard == ShardId::METADATA { "metadata".to_owned() } else { format!("shards/{}", shard.0) }
 }
@@ -162,8 +151,8 @@ fn failed<'a>(action: &'static str, file: &'a str) -> impl FnOnce(io::Error) -> 
     move |source| SegmentError::Io { action, file: file.to_owned(), source }
 }
 
-/// Removes what no manifest names: segments whose sealing did not get registered, and unfinished ones. What is leased
-/// stays until the next time.
+/// Deletes unfinished segments and those not in `segments`, such as the output of a seal that was never registered. Leased files are left
+/// for a later call.
 pub fn remove_unregistered(disk: &dyn Disk, shard: ShardId, segments: &[SegmentMeta]) -> Result<(), SegmentError> {
     let folder = folder(shard);
     let known: std::collections::BTreeSet<String> = segments.iter().map(SegmentMeta::name).collect();
@@ -177,7 +166,7 @@ pub fn remove_unregistered(disk: &dyn Disk, shard: ShardId, segments: &[SegmentM
     Ok(())
 }
 
-/// Removes the segment that was begun at this offset and not finished.
+/// Deletes the unfinished segment that starts at offset `from`.
 pub fn remove_unfinished(disk: &dyn Disk, shard: ShardId, from: Offset) -> Result<(), SegmentError> {
     let path = unfinished(shard, from);
     remove_if_there(disk, &path).map_err(failed("remove", &path))
@@ -187,8 +176,8 @@ fn unfinished(shard: ShardId, from: Offset) -> String {
     format!("{}/{:020}.blocks.tmp", folder(shard), from.0)
 }
 
-/// Removes the segments that end below an offset: retention is through with them, and the newest snapshot does not name
-/// them. Answers how many stay because they are leased, until the next time.
+/// Deletes the segments that end before offset `first`. Retention must have expired them, and the newest snapshot must not reference them.
+/// Returns the number of leased files, which are left for a later call.
 pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<usize, SegmentError> {
     let folder = folder(shard);
     let mut leased = 0;
@@ -207,11 +196,11 @@ pub fn remove_below(disk: &dyn Disk, shard: ShardId, first: Offset) -> Result<us
 #[derive(Clone, Debug)]
 enum Body {
     Open(Arc<dyn DiskFile>),
-    /// Why it could not be opened.
+    /// The reason that the file could not be opened.
     Lost(Arc<str>),
 }
 
-/// A segment that is open for reading, or the stand-in of one. Cheap to clone; of the file it holds only the index.
+/// A segment open for reading, or a placeholder for an unreadable one. Cheap to clone. Only the index is kept in memory.
 #[derive(Clone, Debug)]
 pub struct Segment {
     path: Arc<str>,
@@ -222,20 +211,20 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// Opens the file that a manifest names, and verifies its index.
+    /// Opens the segment that `meta` describes and verifies its index.
     pub fn open(disk: &dyn Disk, shard: ShardId, meta: &SegmentMeta) -> Result<Self, SegmentError> {
         let path = format!("{}/{}", folder(shard), meta.name());
         let damaged = |part| SegmentError::Damaged { file: path.clone(), part };
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
-        let len = file.len().map_err(failed("measure", &path))?;
+        let len = file.len().map_err(failed("get the size of", &path))?;
         if len != meta.bytes || len < (HEAD + FOOT) as u64 {
-            return Err(damaged("its length is not the manifest's"));
+            return Err(damaged("its length does not match the manifest"));
         }
         let (mut head, mut foot) = ([0; HEAD], [0; FOOT]);
         file.read_at(0, &mut head).map_err(failed("read", &path))?;
         file.read_at(len - FOOT as u64, &mut foot).map_err(failed("read", &path))?;
         if &head[..4] != MAGIC || head[12..] != crc32c::crc32c(&head[..12]).to_le_bytes() {
-            return Err(damaged("head"));
+            return Err(damaged("header"));
         }
         if head[4] != VERSION {
             return Err(SegmentError::Version { file: path, found: head[4] });
@@ -243,23 +232,23 @@ impl Segment {
         let (at, index_len) = (u64::from_le_bytes(field(&foot, 0)), u64::from_le_bytes(field(&foot, 8)));
         let fits = at >= HEAD as u64 && at.checked_add(index_len) == Some(len - FOOT as u64);
         if !fits || index_len > SEGMENT_INDEX_BYTES_MAX as u64 || foot[48..52] != [0; 4] || &foot[52..] != MAGIC_END {
-            return Err(damaged("foot"));
+            return Err(damaged("footer"));
         }
-        let mut index = vec![0; usize::try_from(index_len).map_err(|_| damaged("foot"))?];
+        let mut index = vec![0; usize::try_from(index_len).map_err(|_| damaged("footer"))?];
         file.read_at(at, &mut index).map_err(failed("read", &path))?;
         if foot[SUM..SUM + 16] != index_sum(&head, &index, &foot[..SUM]).to_le_bytes() {
             return Err(damaged("index"));
         }
         if head[8..12] != shard.0.to_le_bytes() || foot[16..SUM] != meta.digest.to_le_bytes() {
-            return Err(damaged("it is another segment than the manifest's"));
+            return Err(damaged("its shard or digest does not match the manifest"));
         }
         let (streams, blocks) = decode_index(&index, at).ok_or_else(|| damaged("index"))?;
         let body = Body::Open(file);
         Ok(Self { path: path.into(), body, meta: *meta, streams: streams.into(), blocks: blocks.into() })
     }
 
-    /// Stands for a segment that cannot be opened: one block over all that its manifest says of it, of unknown streams,
-    /// every read of which fails.
+    /// Creates a placeholder for a segment that cannot be opened. It has one block that covers the manifest's whole range and has no known
+    /// streams. Every read fails.
     pub fn lost(shard: ShardId, meta: &SegmentMeta, why: &str) -> Self {
         let summary = Summary {
             first_offset: meta.from.0,
@@ -274,43 +263,42 @@ impl Segment {
         Self { path, body: Body::Lost(why.into()), meta: *meta, streams: [].into(), blocks: [block].into() }
     }
 
-    /// Whether it only stands for what cannot be opened.
+    /// Returns whether this is a placeholder for an unreadable segment.
     pub fn is_lost(&self) -> bool {
         matches!(self.body, Body::Lost(_))
     }
 
-    /// What the manifest says of it.
     pub fn meta(&self) -> &SegmentMeta {
         &self.meta
     }
 
-    /// Its file, relative to the data folder.
+    /// Returns the path, relative to the data directory.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// What the index says of its blocks, in the order of the file.
+    /// Returns the index entries of the blocks, in file order.
     pub fn blocks(&self) -> &[BlockEntry] {
         &self.blocks
     }
 
-    /// The distinct streams of all blocks.
+    /// Returns the distinct streams of all blocks.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
 
-    /// The distinct streams of one block.
+    /// Returns the distinct streams of one block.
     ///
     /// # Panics
-    /// Where there is no such block.
+    /// Panics if `block` is out of range.
     pub fn streams_of(&self, block: usize) -> impl ExactSizeIterator<Item = &Stream> {
         self.blocks[block].streams.iter().map(|id| &self.streams[*id as usize])
     }
 
-    /// The same, as the block holds them.
+    /// Like [`Segment::streams_of`], but returns a shared slice.
     ///
     /// # Panics
-    /// Where there is no such block.
+    /// Panics if `block` is out of range.
     pub fn shared_streams_of(&self, block: usize) -> Arc<[Stream]> {
         if self.blocks[block].streams.len() == self.streams.len() {
             return Arc::clone(&self.streams);
@@ -318,27 +306,27 @@ impl Segment {
         self.streams_of(block).cloned().collect()
     }
 
-    /// The same segment with streams that compare equal to its own: labels that are known elsewhere are then held once.
+    /// Returns the segment with its streams replaced by equal ones, so that label sets held elsewhere are stored only once.
     ///
     /// # Panics
-    /// Where a stream is not equal to the segment's own.
+    /// Panics if `same` differs from the segment's streams.
     pub fn share_streams(&self, same: Vec<Stream>) -> Self {
-        assert!(*self.streams == same, "a segment keeps its streams");
+        assert!(*self.streams == same, "the shared streams must equal the segment's streams");
         Self { streams: same.into(), ..self.clone() }
     }
 
-    /// What a block spans, as is said where it is damaged.
+    /// Returns a block's offsets and time range, for reporting damage.
     ///
     /// # Panics
-    /// Where there is no such block.
+    /// Panics if `block` is out of range.
     pub fn range(&self, block: usize) -> LostRange {
         LostRange::of(&self.blocks[block].summary)
     }
 
-    /// The bytes of a block as they were pushed, verified.
+    /// Reads a block and verifies its checksum.
     ///
     /// # Panics
-    /// Where there is no such block.
+    /// Panics if `block` is out of range.
     pub fn read(&self, block: usize) -> Result<Bytes, SegmentError> {
         let entry = &self.blocks[block];
         let (file, position, range) = (self.path.to_string(), entry.position, LostRange::of(&entry.summary));
@@ -347,15 +335,15 @@ impl Segment {
             Ok(()) if xxh3_64(&bytes) == entry.sum || mutant!(DamageServed) => Ok(bytes.into()),
             Err(error) if !error.is_damage() => Err(error),
             Err(error @ SegmentError::Lost { .. }) => Err(error),
-            // Cut short, it is damaged as well.
+            // A truncated block also counts as damaged.
             Ok(()) | Err(_) => Err(SegmentError::DamagedBlock { file, block, position, range }),
         }
     }
 
-    /// Bytes of a block from a position in it on, as they are: whoever reads a part of it verifies that part.
+    /// Reads part of a block, starting at byte `at`. The caller must verify the bytes.
     ///
     /// # Panics
-    /// Where there is no such block.
+    /// Panics if `block` is out of range.
     pub fn read_part(&self, block: usize, at: usize, into: &mut [u8]) -> Result<(), SegmentError> {
         let BlockEntry { position, len, summary, .. } = &self.blocks[block];
         if at + into.len() > *len as usize {
@@ -365,7 +353,7 @@ impl Segment {
         self.read_at(position + at as u64, into)
     }
 
-    /// Bytes of the file, as they are.
+    /// Reads bytes of the file without verifying them.
     pub(super) fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), SegmentError> {
         match &self.body {
             Body::Open(file) => file.read_at(at, into).map_err(failed("read", &self.path)),
@@ -376,8 +364,7 @@ impl Segment {
         }
     }
 
-    /// Reads the whole file and compares it with the manifest, for scrubbing and after a copy; names the block where
-    /// the damage is in one.
+    /// Verifies the whole file against its manifest, for scrubbing and after a transfer. If a block is damaged, the error identifies it.
     pub fn verify(&self) -> Result<(), SegmentError> {
         for block in 0..self.blocks.len() {
             self.read(block)?;
@@ -385,19 +372,19 @@ impl Segment {
         if self.measure()? == self.meta.hash {
             Ok(())
         } else {
-            Err(SegmentError::Damaged { file: self.path.to_string(), part: "its hash is not the manifest's" })
+            Err(SegmentError::Damaged { file: self.path.to_string(), part: "its hash does not match the manifest" })
         }
     }
 }
 
 impl Segment {
-    /// Takes the file's length and hash for those of its manifest: for one whose checksums were all seen to hold.
+    /// Replaces the hash in the segment's metadata with that of the file. Call this only after verifying all checksums.
     pub(super) fn rehash(&mut self) -> Result<(), SegmentError> {
         self.meta.hash = self.measure()?;
         Ok(())
     }
 
-    /// Whether its blocks span the offsets that its name says.
+    /// Returns whether the blocks cover exactly the offset range in the file's name.
     pub(super) fn spans_its_name(&self) -> bool {
         let summaries = || self.blocks.iter().map(|block| &block.summary);
         summaries().map(|summary| summary.first_offset).min() == Some(self.meta.from.0)
@@ -451,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_gives_back_its_blocks_and_what_they_span() {
+    fn a_segment_round_trips_its_blocks_and_summaries() {
         let disk = LossyDisk::new(1);
         let meta = write(&disk).unwrap();
         disk.crash();
@@ -467,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_found_by_a_verification_and_none_is_served() {
+    fn every_bit_flip_is_detected_and_a_damaged_block_is_never_returned() {
         let disk = LossyDisk::new(2);
         let meta = write(&disk).unwrap();
         let path = format!("{}/{}", folder(SHARD), meta.name());
@@ -487,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_cut_short_while_it_is_open_gives_no_block_of_what_is_gone() {
+    fn reading_a_block_that_was_truncated_after_open_fails() {
         let disk = LossyDisk::new(2);
         let meta = write(&disk).unwrap();
         let segment = Segment::open(&disk, SHARD, &meta).unwrap();
@@ -501,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stand_in_of_a_segment_spans_what_is_lost_and_gives_none_of_it() {
+    fn a_placeholder_covers_the_lost_range_and_fails_every_read() {
         let disk = LossyDisk::new(2);
         let meta = write(&disk).unwrap();
         let lost = Segment::lost(SHARD, &meta, "gone");
@@ -514,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_manifest_names_is_removed() {
+    fn unregistered_and_unfinished_segments_are_removed() {
         let disk = LossyDisk::new(3);
         let meta = write(&disk).unwrap();
         let mut unfinished = SegmentWriter::create(&disk, SHARD, Offset(20)).unwrap();
@@ -530,7 +517,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn a_crash_while_writing_leaves_none_or_a_whole_one(seed in any::<u64>(), after in 0_u64..16) {
+        fn a_crash_while_writing_leaves_a_complete_segment_or_none(seed in any::<u64>(), after in 0_u64..16) {
             let expected = write(&LossyDisk::new(0)).unwrap();
             let disk = LossyDisk::new(seed);
             disk.power_off_after(after);

@@ -1,26 +1,25 @@
-//! Snapshot files: the state of one group as of one entry, in a redb file that is written once.
+//! Snapshot files: the state of one Raft group at one entry, in a redb file that is written once.
 //!
-//! `shards/<shard>/snapshot-<index>.redb`, and `metadata/snapshot-<index>.redb` for the metadata group. One table,
-//! `values`, from u64 (section << 32 | number) to bytes: u64 xxh3-64, then the value. The checksum covers u32 shard,
-//! u64 index, u64 key and the value, so that a value found in another place is as bad as a changed one. It is
-//! verified at each read, for redb's reads verify nothing. All numbers little-endian. Sections:
+//! The path is `shards/<shard>/snapshot-<index>.redb`, or `metadata/snapshot-<index>.redb` for the metadata group. The single table,
+//! `values`, maps a u64 key (section << 32 | number) to a u64 xxh3-64 checksum followed by the value. The checksum covers the u32 shard,
+//! u64 index, u64 key and the value, so a misplaced value is detected like a corrupt one. It is verified on every read, because redb does
+//! not verify reads. All numbers are little-endian. The sections are:
 //!
 //! ```text
-//! 0 head      number 0: u8 version 2, u32 shard, u64 index, u64 term, u64 next offset, u64 shard time, then the
-//!             number of values of sections 1 to 5, u32 each, then u64 first offset
-//! 1 conf      the group's configuration as the caller encoded it, in pieces
-//! 2 segments  80 bytes a segment: u64 from, u64 to, u64 length, u128 hash, u128 digest, i64 earliest, i64 latest
-//!             time, u64 raw bytes
+//! 0 header    number 0: u8 version 2, u32 shard, u64 index, u64 term, u64 next offset, u64 shard time, then the
+//!             number of values in sections 1 to 5, u32 each, then u64 first offset
+//! 1 conf      the group's configuration as the caller encoded it, in chunks
+//! 2 segments  80 bytes per segment: u64 from, u64 to, u64 length, u128 hash, u128 digest, i64 earliest time,
+//!             i64 latest time, u64 raw bytes
 //! 3 keys      the idempotency keys, as the shard encoded them
 //! 4 streams   the active streams, as the shard encoded them
-//! 5 state     the metadata group's state, in pieces
+//! 5 state     the metadata group's state, in chunks
 //! ```
 //!
-//! Version 1 has no first offset: nothing was dropped then, and it is read as 0. It is not written any more.
+//! Version 1 is read but not written. It has no first offset, which is read as 0 because that version never dropped records.
 //!
-//! A file is made under a temporary name, synced, renamed, and its folder synced: one that has its name is whole. It
-//! is read through an overlay, so that opening never changes it. This file does not know what keys, streams, conf and
-//! state mean.
+//! A file is written under a temporary name, synced and renamed, and then its directory is synced, so a file with the final name is
+//! complete. It is read through an overlay, so opening it never changes it. This module does not interpret keys, streams, conf or state.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -41,56 +40,51 @@ use crate::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
 const VERSION: u8 = 2;
-/// Without the first offset, which comes last.
+/// The format without the trailing first offset.
 const VERSION_1: u8 = 1;
 const HEAD_BYTES_1: usize = 57;
 const HEAD_BYTES: usize = HEAD_BYTES_1 + 8;
 const SEGMENT_BYTES: usize = 80;
 const SUM_BYTES: usize = 8;
 
-/// What can go wrong with a redb file.
+/// An error from a redb file: a snapshot or the registry.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk refused an operation.
+    /// A disk operation failed.
     #[error("cannot {action} {file}: {source}")]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// On which file or folder, relative to the data folder.
+        /// The file or directory, relative to the data directory.
         file: String,
-        /// The disk's own words.
         source: io::Error,
     },
-    /// redb refused an operation while writing. The outcome of a commit is then unknown.
+    /// A redb write operation failed. The outcome of the commit is unknown.
     #[error("cannot {action} {file}: {source}")]
     Redb {
-        /// What was tried.
         action: &'static str,
-        /// On which file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// redb's own words.
         source: Box<redb::Error>,
     },
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error("{file} is damaged: {part}. It must be copied from another replica")]
     Damaged {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// What does not fit.
+        /// The damaged part or the failed check.
         part: String,
     },
-    /// Written by a newer version.
-    #[error("{file} has version {found}; this version reads {VERSION}: upgrade this node")]
+    /// The file was written by a newer version.
+    #[error("{file} has format version {found}, but this build reads version {VERSION}: upgrade this node")]
     Version {
-        /// The file, relative to the data folder.
+        /// The path, relative to the data directory.
         file: String,
-        /// The version found.
         found: u8,
     },
 }
 
 impl SnapshotError {
-    /// Damage is repaired from another replica; what the disk refuses, an operator must see.
+    /// Returns the error class. Damage can be repaired from another replica and a full disk can clear. Other errors need an operator.
     pub fn class(&self) -> Class {
         match self {
             Self::Damaged { .. } => Class::Retry,
@@ -101,41 +95,40 @@ impl SnapshotError {
     }
 }
 
-/// redb passes the disk's own error on when there is no room.
+/// Returns whether redb failed because the disk is full.
 fn is_full(error: &redb::Error) -> bool {
     matches!(error, redb::Error::Io(source) if disk::is_full(source))
 }
 
-/// A shard's snapshot with the group's configuration as of it.
+/// A shard's snapshot, with the group's configuration at that point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredShard {
-    /// The shard's state.
     pub snapshot: ShardSnapshot,
-    /// The configuration as the caller encoded it.
+    /// The group's configuration, as encoded by the caller.
     pub conf: Bytes,
 }
 
 /// The metadata group's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredMetadata {
-    /// The last entry it contains.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The configuration as the caller encoded it.
+    /// The group's configuration, as encoded by the caller.
     pub conf: Bytes,
-    /// The state as the caller encoded it.
+    /// The state, as encoded by the caller.
     pub state: Bytes,
 }
 
-/// What is found of a group's snapshots.
+/// The result of searching for a group's newest snapshot.
 #[derive(Debug)]
 pub struct Latest<T> {
-    /// The newest that is whole.
+    /// The newest intact snapshot.
     pub newest: Option<T>,
-    /// Newer ones that are not. Where the log is trimmed to one of these, `newest` is too old to start from.
+    /// Newer snapshots that are damaged. If the Raft log was trimmed up to one of these, `newest` is too old to start from.
     pub damaged: Vec<(Index, SnapshotError)>,
 }
 
-/// Writes a shard's snapshot, durable when it returns. One of the same index is replaced.
+/// Durably writes a shard's snapshot, replacing any with the same index.
 pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(), SnapshotError> {
     let image = Image {
         shard: snapshot.shard,
@@ -154,7 +147,7 @@ pub fn write(disk: &dyn Disk, snapshot: &ShardSnapshot, conf: &[u8]) -> Result<(
     image.write(disk)
 }
 
-/// Writes a snapshot of the metadata group, durable when it returns. One of the same index is replaced.
+/// Durably writes a snapshot of the metadata group, replacing any with the same index.
 pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadata) -> Result<(), SnapshotError> {
     let image = Image {
         shard: ShardId::METADATA,
@@ -167,12 +160,12 @@ pub fn write_metadata(disk: &dyn Disk, snapshot: &StoredMetadata) -> Result<(), 
     image.write(disk)
 }
 
-/// Reads a shard's snapshot and verifies all of it.
+/// Reads and fully verifies a shard's snapshot.
 pub fn read(disk: &dyn Disk, shard: ShardId, index: Index) -> Result<StoredShard, SnapshotError> {
     read_from(disk, path(shard, index), shard, index)
 }
 
-/// Reads the snapshot that lies in a file of another name, as the one of this shard and index.
+/// Like [`read`], but from an arbitrary path.
 pub(super) fn read_from(
     disk: &dyn Disk,
     path: String,
@@ -196,25 +189,24 @@ pub(super) fn read_from(
     Ok(StoredShard { snapshot, conf: conf.concat().into() })
 }
 
-/// Reads a snapshot of the metadata group and verifies all of it.
+/// Reads and fully verifies a snapshot of the metadata group.
 pub fn read_metadata(disk: &dyn Disk, index: Index) -> Result<StoredMetadata, SnapshotError> {
     let image = Image::read(disk, path(ShardId::METADATA, index), ShardId::METADATA, index)?;
     let [conf, _, _, _, state] = image.sections;
     Ok(StoredMetadata { position: image.position, conf: conf.concat().into(), state: state.concat().into() })
 }
 
-/// The newest whole snapshot of a shard.
+/// Finds a shard's newest intact snapshot.
 pub fn latest(disk: &dyn Disk, shard: ShardId) -> Result<Latest<StoredShard>, SnapshotError> {
     find_latest(disk, shard, |index| read(disk, shard, index))
 }
 
-/// The newest whole snapshot of the metadata group.
+/// Finds the metadata group's newest intact snapshot.
 pub fn latest_metadata(disk: &dyn Disk) -> Result<Latest<StoredMetadata>, SnapshotError> {
     find_latest(disk, ShardId::METADATA, |index| read_metadata(disk, index))
 }
 
-/// Removes a group's snapshots below the one that is registered, and unfinished ones. What is leased stays until the
-/// next time.
+/// Deletes a group's unfinished snapshots and those older than the registered one. Leased files are left for a later call.
 pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: Index) -> Result<(), SnapshotError> {
     let folder = folder(shard);
     for name in disk.list(&folder).map_err(failed("list", &folder))? {
@@ -227,8 +219,9 @@ pub fn remove_older(disk: &dyn Disk, shard: ShardId, registered: Index) -> Resul
     Ok(())
 }
 
-/// Removes the segments of these offsets, whose records the newest snapshot names in another segment. Answers how many stay
-/// until the next time: those that are leased, and all of them where a snapshot is damaged, which may name them.
+/// Deletes the segments with these offset ranges, whose records the newest snapshot references in other segments.
+///
+/// Returns the number left for a later call: the leased ones, or all of them if a snapshot is damaged, since it may reference them.
 pub fn remove_replaced(
     disk: &dyn Disk,
     shard: ShardId,
@@ -248,12 +241,12 @@ pub fn remove_replaced(
     Ok(left)
 }
 
-/// A snapshot's file, relative to the data folder.
+/// Returns a snapshot's path, relative to the data directory.
 pub fn path(shard: ShardId, index: Index) -> String {
     format!("{}/{}", folder(shard), name(index))
 }
 
-/// A snapshot's file, relative to the folder of its group.
+/// Returns a snapshot's file name within its group's directory.
 pub fn name(index: Index) -> String {
     format!("snapshot-{:020}.redb", index.0)
 }
@@ -282,7 +275,7 @@ fn find_latest<T>(
     Ok(Latest { newest: None, damaged })
 }
 
-/// A snapshot as its file holds it: sections 1 to 5.
+/// The stored form of a snapshot: its header fields and sections 1 to 5.
 struct Image {
     shard: ShardId,
     position: Position,
@@ -295,7 +288,7 @@ struct Image {
 impl Image {
     fn write(&self, disk: &dyn Disk) -> Result<(), SnapshotError> {
         let folder = folder(self.shard);
-        disk.make_folder(&folder).map_err(failed("make", &folder))?;
+        disk.make_folder(&folder).map_err(failed("create", &folder))?;
         create_file(disk, &folder, &path(self.shard, self.position.index), |database| {
             let transaction = database.begin_write()?;
             {
@@ -325,7 +318,7 @@ impl Image {
             head.extend_from_slice(&number.to_le_bytes());
         }
         for section in &self.sections {
-            let values = u32::try_from(section.len()).expect("a snapshot of 60 KiB values is far below 2^32 of them");
+            let values = u32::try_from(section.len()).expect("a snapshot has far fewer than 2^32 values of 60 KiB");
             head.extend_from_slice(&values.to_le_bytes());
         }
         head.extend_from_slice(&self.first_offset.0.to_le_bytes());
@@ -339,7 +332,7 @@ impl Image {
     fn read(disk: &dyn Disk, path: String, shard: ShardId, index: Index) -> Result<Self, SnapshotError> {
         let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
         let overlay = Overlay::new(file).map_err(failed("open", &path))?;
-        // redb trusts its file; a damaged one may break its assertions as well as its results.
+        // redb trusts its file, so a damaged one may cause a panic as well as wrong results.
         let read = catch_unwind(AssertUnwindSafe(|| {
             let database = redb::Builder::new().set_cache_size(REDB_CACHE_BYTES).create_with_backend(overlay)?;
             Self::read_values(&database, shard, index)
@@ -411,7 +404,7 @@ enum Fault {
     Version(u8),
 }
 
-/// Makes a redb file: filled under a temporary name, synced, renamed, its folder synced.
+/// Atomically creates a redb file: fills it under a temporary name, syncs it, renames it and syncs its directory.
 pub(super) fn create_file(
     disk: &dyn Disk,
     folder: &str,
@@ -429,7 +422,7 @@ pub(super) fn create_file(
     disk.sync_folder(folder).map_err(failed("sync", folder))
 }
 
-/// Opens a file for redb to read and write, or makes a database of an empty one.
+/// Opens a file as a writable redb database, initializing it if it is empty.
 pub(super) fn database_on(file: Arc<dyn DiskFile>, path: &str) -> Result<Database, SnapshotError> {
     redb::Builder::new()
         .set_cache_size(REDB_CACHE_BYTES)
@@ -437,7 +430,7 @@ pub(super) fn database_on(file: Arc<dyn DiskFile>, path: &str) -> Result<Databas
         .map_err(|error| refused("open", path)(error.into()))
 }
 
-/// The value behind its checksum, where that is right.
+/// Strips the checksum from a stored value. Returns `None` if it does not match.
 pub(super) fn verified(stored: &[u8], sum: impl FnOnce(&[u8]) -> u64) -> Option<Bytes> {
     let (found, value) = stored.split_first_chunk::<SUM_BYTES>()?;
     (sum(value).to_le_bytes() == *found).then(|| Bytes::copy_from_slice(value))
@@ -504,7 +497,7 @@ fn decode_segments(pieces: &[Bytes]) -> Option<Vec<SegmentMeta>> {
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("within the fixed part")
+    bytes[at..at + N].try_into().expect("the field is within the fixed-size part")
 }
 
 #[cfg(test)]
@@ -550,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_read_as_it_was_written_and_reading_leaves_its_bytes() {
+    fn a_snapshot_round_trips_and_reading_does_not_change_the_file() {
         let disk = LossyDisk::new(1);
         let written = snapshot(5, 3);
         write(&disk, &written, b"conf").unwrap();
@@ -562,7 +555,7 @@ mod tests {
         assert_eq!(bytes_of(&disk, &path(SHARD, Index(5))), before);
     }
 
-    /// The values of a file, by section and number, checksums left off.
+    /// Returns a file's values by section and number, without their checksums.
     fn values(disk: &LossyDisk, path: &str) -> BTreeMap<(u64, u64), Vec<u8>> {
         let overlay = Overlay::new(disk.open(path, OpenMode::Read).unwrap()).unwrap();
         let database = redb::Builder::new().create_with_backend(overlay).unwrap();
@@ -574,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn the_values_of_a_snapshot_are_those_that_the_head_of_this_file_describes() {
+    fn the_stored_values_match_the_documented_format() {
         let disk = LossyDisk::new(1);
         let mut written = snapshot(5, 1);
         written.segments.truncate(2);
@@ -595,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_version_1_is_read_as_one_from_which_nothing_was_dropped() {
+    fn a_version_1_snapshot_has_first_offset_zero() {
         let disk = LossyDisk::new(1);
         let (index, written) = (Index(5), snapshot(5, 0));
         write(&disk, &written, b"conf").unwrap();
@@ -615,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn a_metadata_snapshot_round_trips_with_a_state_of_several_pieces() {
+    fn a_metadata_snapshot_round_trips_with_a_state_of_several_chunks() {
         let disk = LossyDisk::new(2);
         assert_eq!(latest_metadata(&disk).unwrap().newest, None);
         let written = StoredMetadata {
@@ -628,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_whole_one_is_found_and_the_damaged_one_named() {
+    fn latest_returns_the_newest_intact_snapshot_and_reports_the_damaged_one() {
         let disk = LossyDisk::new(3);
         for index in [4, 12, 30] {
             write(&disk, &snapshot(index, 0), b"").unwrap();
@@ -644,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_under_another_index_is_damage() {
+    fn a_snapshot_renamed_to_another_index_is_damaged() {
         let disk = LossyDisk::new(4);
         write(&disk, &snapshot(4, 0), b"").unwrap();
         disk.rename(&path(SHARD, Index(4)), &path(SHARD, Index(5))).unwrap();
@@ -655,7 +648,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn a_crash_while_writing_leaves_none_or_a_whole_one(seed in any::<u64>(), after in 0_u64..60) {
+        fn a_crash_while_writing_leaves_the_old_or_the_new_snapshot(seed in any::<u64>(), after in 0_u64..60) {
             let disk = LossyDisk::new(seed);
             write(&disk, &snapshot(1, 0), b"old").unwrap();
             disk.power_off_after(after);
@@ -669,7 +662,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_found_or_harmless(seed in any::<u64>(), flips in prop::collection::vec(any::<u64>(), 8)) {
+        fn a_bit_flip_is_detected_or_harmless(seed in any::<u64>(), flips in prop::collection::vec(any::<u64>(), 8)) {
             let disk = LossyDisk::new(seed);
             let written = StoredShard { snapshot: snapshot(6, 2), conf: Bytes::from_static(b"conf") };
             write(&disk, &written.snapshot, &written.conf).unwrap();

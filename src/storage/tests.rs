@@ -1,4 +1,4 @@
-//! The files of one shard together, seal after seal, against a model that is one list of what is registered.
+//! Tests a shard's files across seals and crashes, against a model of the registered segments.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -12,12 +12,12 @@ use crate::record::Summary;
 
 const SHARD: ShardId = ShardId(3);
 
-/// What may happen to the folder, by the numbers that a test draws.
+/// A randomly generated step.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// A seal of so many records; the power goes after so many operations of the disk.
+    /// Seals `records` records, with a power loss after `power` disk operations.
     Seal { records: u64, power: u64 },
-    /// The process dies, or the machine.
+    /// Crashes the process or the whole host.
     Stop { machine: bool },
 }
 
@@ -36,7 +36,7 @@ enum Stopped {
     Snapshot(#[from] SnapshotError),
 }
 
-/// What a seal leads to: everything before, and one segment more.
+/// Returns the expected state after a seal: `before` plus one segment.
 fn sealed(before: &ShardSnapshot, meta: SegmentMeta) -> ShardSnapshot {
     let mut after = before.clone();
     after.position = Position { index: Index(before.position.index.0 + 1), term: Term(1) };
@@ -47,7 +47,7 @@ fn sealed(before: &ShardSnapshot, meta: SegmentMeta) -> ShardSnapshot {
     after
 }
 
-/// A seal as the sealer and the snapshotter carry it out: the segment, the snapshot that names it, then the rest goes.
+/// Performs a seal like the sealer and snapshotter do: writes the segment, writes the snapshot, then deletes older snapshots.
 fn seal(disk: &LossyDisk, before: &ShardSnapshot, records: u64) -> Result<ShardSnapshot, Stopped> {
     let from = before.next_offset;
     let mut writer = SegmentWriter::create(disk, SHARD, from)?;
@@ -98,7 +98,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_folder_holds_what_was_registered_or_one_seal_more(seed: u64, steps in prop::collection::vec(step(), 1..12)) {
+    fn recovery_finds_the_registered_state_or_one_more_seal(seed: u64, steps in prop::collection::vec(step(), 1..12)) {
         let disk = LossyDisk::new(seed);
         let mut registered = blank();
         for step in steps {
@@ -116,7 +116,7 @@ proptest! {
             }
             let found = restore(&disk).unwrap();
             let more = found.segments.len() - registered.segments.len();
-            prop_assert!(more <= 1, "{more} seals that nobody made");
+            prop_assert!(more <= 1, "found {more} unregistered seals");
             match found.segments.last().filter(|_| more == 1) {
                 Some(last) => prop_assert_eq!(&found, &sealed(&registered, *last)),
                 None => prop_assert_eq!(&found, &registered),

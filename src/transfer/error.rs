@@ -1,4 +1,4 @@
-//! What can be wrong with what another node says about a copy.
+//! Errors in transfer messages from another node.
 
 use thiserror::Error;
 
@@ -6,28 +6,26 @@ use super::wire::VERSION;
 use crate::class::Class;
 use crate::versioned::VersionedError;
 
-/// An error of the `transfer` room.
 #[derive(Debug, Error)]
 pub enum TransferError {
-    /// A node of another version.
-    #[error("a message about a copy has version {found:?}, this node speaks {VERSION}: run one version on all nodes")]
+    /// The peer uses an unsupported message version.
+    #[error("a transfer message has version {found:?}, but this node supports {VERSION}: run the same version on all nodes")]
     Version {
-        /// The version in the message; none where it is empty.
+        /// `None` if the message is empty.
         found: Option<u8>,
     },
-    /// Not MessagePack, or not these fields.
-    #[error("a message about a copy does not decode: {0}")]
+    /// The message is not valid MessagePack or has the wrong fields.
+    #[error("cannot decode a transfer message: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
-    /// A manifest that no snapshot can have.
-    #[error("a manifest contradicts itself: {0}")]
+    #[error("invalid snapshot manifest: {0}")]
     Manifest(&'static str),
-    /// A block does not have its checksum.
-    #[error("a block was damaged on its way")]
+    /// A block does not match its checksum.
+    #[error("a block was corrupted in transit")]
     DamagedBlock,
 }
 
 impl TransferError {
-    /// Another source may do better.
+    /// Returns the error class. Retrying the same source does not help, but another source may.
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {

@@ -1,16 +1,18 @@
-//! One copy of one group's newest snapshot: events in, effects out.
+//! The receiver's state machine for transferring one group's newest snapshot. It consumes events and emits effects.
 //!
-//! It looks at what is here, asks a source for its manifest, and goes through the files it names, segments first, the
-//! snapshot last. A file that is here is read and compared; one that is not is asked for in pieces, written under a
-//! temporary name, made durable, read back and compared. When every file fits, all of them get their names in one step.
+//! It lists the local files, requests a manifest from a source, and then processes the manifest's files: the segments first and the
+//! snapshot last. A local file is hashed and compared. A missing file is fetched in chunks, written under a temporary name, synced, read
+//! back and verified. Once all files match, they are installed in one step.
 //!
-//! - What is unfinished goes on where it ends, also after a restart: its hash at the end says whether it was right.
-//! - A source that fails, or whose bytes are not what it announced, is followed by the next one, in turn. Another source
-//!   has another manifest: what is here is judged by that. Files of the same name and hash are not copied again.
-//! - Its own disk failing ends the copy: whoever asked for it tries again or shows it.
+//! - A partial file is resumed at its end, even after a restart. The final hash check shows whether it was valid.
+//! - If a source fails or sends data that does not match its manifest, the next source is tried, round-robin. Local files are then checked
+//!   against the new source's manifest. Files with the same name and hash are not fetched again.
+//! - A local disk error ends the transfer. The caller retries or reports it.
 //!
-//! Invariants: at most one piece of work on the disk at a time; at most `TRANSFER_CHUNKS_IN_FLIGHT` pieces asked for or
-//! held in memory; at most `TRANSFER_ROUNDS_MAX` failures of each source between two files that were copied.
+//! Invariants:
+//! - At most one disk job runs at a time.
+//! - At most `TRANSFER_CHUNKS_IN_FLIGHT` chunks are requested or buffered.
+//! - There are at most `TRANSFER_ROUNDS_MAX` failures per source between two completed files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,138 +28,115 @@ use crate::limits::{
 };
 use crate::storage::copy::{Arrived, Incoming, Installation, Local, Measured, PART};
 
-/// What a copy is told. The ticket is that of the effect it answers; one that is not waited for any more is dropped.
+/// An input to a [`Fetch`]. `ticket` identifies the effect that the event completes, and events with stale tickets are ignored. A `String`
+/// error is a disk error.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed, or the copy begins.
+    /// Starts the transfer or advances time.
     Tick,
-    /// A source answered `AskManifest`.
+    /// The response to `AskManifest`.
     Manifest {
-        /// Of the effect.
         ticket: u64,
-        /// The manifest, or why there is none.
         outcome: Result<Manifest, Failure>,
     },
-    /// A source answered `AskChunk`.
+    /// The response to `AskChunk`.
     Chunk {
-        /// Of the effect.
         ticket: u64,
-        /// The bytes, or why there are none.
         outcome: Result<Bytes, Failure>,
     },
-    /// `Survey` is done.
+    /// The result of `Survey`.
     Surveyed {
-        /// Of the effect.
         ticket: u64,
-        /// What is here, or what the disk said.
         outcome: Result<Local, String>,
     },
-    /// `Append` is done.
+    /// The result of `Append`.
     Appended {
-        /// Of the effect.
         ticket: u64,
-        /// Nothing, or what the disk said.
         outcome: Result<(), String>,
     },
-    /// `Measure` is done.
+    /// The result of `Measure`.
     Measured {
-        /// Of the effect.
         ticket: u64,
-        /// The file, none where it is not there, or what the disk said.
+        /// `Ok(None)` if the file does not exist.
         outcome: Result<Option<Measured>, String>,
     },
-    /// `Install` is done.
+    /// The result of `Install`.
     Installed {
-        /// Of the effect.
         ticket: u64,
-        /// What came of it, or what the disk said.
         outcome: Result<Installation, String>,
     },
 }
 
-/// Why a source gave nothing.
+/// The reason that a request to a source failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// It did not answer, or has too much to do: ask again in a while.
+    /// The source timed out or is overloaded. Retry after a delay.
     Busy(String),
-    /// It does not know the lease or the file any more: ask for a new manifest.
+    /// The source no longer has the lease or the file. Request a new manifest.
     Gone(String),
-    /// It cannot be reached, has nothing, or gives what it should not: ask another.
+    /// The source is unreachable, has no suitable snapshot or sent bad data. Try another source.
     Lost(String),
 }
 
-/// What a copy asks for.
+/// An action that a [`Fetch`] asks its driver to perform. The resulting event must carry the same `ticket`.
 #[derive(Debug)]
 pub enum Effect {
-    /// Look at the folder with `storage::copy::survey`.
+    /// List the local files with `storage::copy::survey`.
     Survey {
-        /// To be named in the answer.
         ticket: u64,
     },
-    /// Ask a source for its manifest.
+    /// Request a source's manifest.
     AskManifest {
-        /// To be named in the answer.
         ticket: u64,
-        /// Which node.
         source: NodeId,
     },
-    /// Ask a source for a piece of a file.
+    /// Request a chunk of a file from a source.
     AskChunk {
-        /// To be named in the answer.
         ticket: u64,
-        /// Which node.
         source: NodeId,
-        /// What.
         request: ChunkRequest,
     },
-    /// Write a piece with `storage::copy::append`.
+    /// Write a chunk with `storage::copy::append`.
     Append {
-        /// To be named in the answer.
         ticket: u64,
         /// The file's final name.
         name: String,
-        /// How long the file is to be.
+        /// The file's final length.
         bytes: u64,
-        /// Where.
         offset: u64,
-        /// The piece.
         piece: Bytes,
     },
-    /// Read a file with `storage::copy::measure`.
+    /// Hash a file with `storage::copy::measure`.
     Measure {
-        /// To be named in the answer.
         ticket: u64,
-        /// Its name, that of a copy with its ending.
+        /// The file's current name, including any `.part` suffix.
         name: String,
     },
-    /// Give the files their names with `storage::copy::install`.
+    /// Install the files with `storage::copy::install`.
     Install {
-        /// To be named in the answer.
         ticket: u64,
-        /// What is complete.
         incoming: Box<Incoming>,
     },
-    /// The copy is in its place; nothing follows.
+    /// The snapshot is installed. This is the last effect.
     Arrived(Arrived),
-    /// The copy is given up; what is here stays for the next one. Nothing follows.
+    /// The transfer failed. Fetched files are kept for the next attempt. This is the last effect.
     GaveUp {
-        /// The last failure, for people to read.
+        /// A description of the last failure.
         why: String,
     },
 }
 
-/// How far a copy is.
+/// The progress of a transfer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Who is copied from.
     pub source: Option<NodeId>,
-    /// Files that fit, and all of them.
+    /// The number of completed files and the total.
     pub files: (usize, usize),
-    /// Bytes that are here, and all of them; those that were here before count as well.
+    /// The number of bytes present locally and the total. Includes files that were already present.
     pub bytes: (u64, u64),
 }
 
-/// Work on the disk that is under way.
+/// A disk operation in progress.
 #[derive(Debug)]
 enum Job {
     Survey,
@@ -166,25 +145,25 @@ enum Job {
     Install,
 }
 
-/// A question that a source has not answered.
+/// An outstanding request to a source.
 #[derive(Debug)]
 enum Call {
     Manifest,
     Chunk { offset: u64, length: u32 },
 }
 
-/// One copy.
+/// The state of one snapshot transfer.
 #[derive(Debug)]
 pub struct Fetch {
     shard: ShardId,
     at_least: Index,
     sources: Vec<NodeId>,
     now: Duration,
-    /// Counts the sources that were left.
+    /// The number of source switches so far. Selects the current source.
     turn: usize,
-    /// Failures since a file was copied.
+    /// Failures since the last completed file.
     failures: u32,
-    /// The source failed when it was asked last, and was given another chance.
+    /// Whether the source's last request failed and it is being retried once.
     doubted: bool,
     rests_until: Option<Duration>,
     tickets: u64,
@@ -195,19 +174,19 @@ pub struct Fetch {
     plan: Option<Plan>,
     job: Option<(u64, Job)>,
     calls: BTreeMap<u64, Call>,
-    /// A failure that waits for the work on the disk to end.
+    /// A failure to handle once the current disk job ends.
     failed: Option<Failure>,
     over: bool,
 }
 
 impl Fetch {
-    /// A copy of a snapshot that reaches `at_least`, from any of these nodes. It begins with the first tick.
+    /// Creates a transfer of a snapshot through at least index `at_least`, from any of `sources`. It starts on the first tick.
     ///
     /// # Panics
-    /// Where there is no source, or more than `TRANSFER_SOURCES_MAX`.
+    /// Panics if `sources` is empty or longer than `TRANSFER_SOURCES_MAX`.
     #[must_use]
     pub fn new(shard: ShardId, at_least: Index, sources: Vec<NodeId>) -> Self {
-        assert!((1..=TRANSFER_SOURCES_MAX).contains(&sources.len()), "{} sources", sources.len());
+        assert!((1..=TRANSFER_SOURCES_MAX).contains(&sources.len()), "invalid number of sources: {}", sources.len());
         Self {
             shard,
             at_least,
@@ -230,7 +209,7 @@ impl Fetch {
         }
     }
 
-    /// Takes one event at `now`, the time since any fixed start.
+    /// Handles one event. `now` is the time since any fixed instant.
     pub fn step(&mut self, now: Duration, event: Event, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         if self.over {
@@ -279,10 +258,9 @@ impl Fetch {
             }
         }
         self.advance(effects);
-        assert!(self.calls.len() <= TRANSFER_CHUNKS_IN_FLIGHT, "pieces are asked for within their bound");
+        assert!(self.calls.len() <= TRANSFER_CHUNKS_IN_FLIGHT, "too many chunk requests are in flight");
     }
 
-    /// How far it is.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let Some(plan) = &self.plan else { return Progress::default() };
@@ -296,7 +274,7 @@ impl Fetch {
         }
     }
 
-    /// Whether it has arrived or was given up.
+    /// Returns whether the transfer has completed or failed.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         self.over
@@ -307,7 +285,7 @@ impl Fetch {
         self.tickets
     }
 
-    /// The work on the disk that this ticket is of.
+    /// Takes the current disk job if `ticket` matches it.
     fn ended(&mut self, ticket: u64) -> Option<Job> {
         self.job.take_if(|(waited, _)| *waited == ticket).map(|(_, job)| job)
     }
@@ -347,7 +325,7 @@ impl Fetch {
             }
             Ok(piece) => {
                 let why =
-                    format!("node {} answers with {} bytes where {length} were asked for", plan.source, piece.len());
+                    format!("node {} sent {} bytes instead of the requested {length}", plan.source, piece.len());
                 self.fail(Failure::Lost(why));
             }
             Err(failure) => self.fail(failure),
@@ -380,9 +358,9 @@ impl Fetch {
             self.failures = 0;
             return;
         }
-        // What an earlier copy left may be of another file; what this one wrote is what the source gave.
+        // A partial file from an earlier transfer may belong to a different file. Blame the source only if this transfer wrote all of it.
         let given = part.of.is_some();
-        let why = format!("{name} from node {} has not the length and hash that were announced", plan.source);
+        let why = format!("{name} from node {} does not match the length and hash in its manifest", plan.source);
         self.parts.remove(name);
         if given && found.is_some() {
             self.fail(Failure::Lost(why));
@@ -397,7 +375,7 @@ impl Fetch {
             }
             Ok(Installation::Lacking(name)) => {
                 self.surveyed = false;
-                self.fail(Failure::Gone(format!("{name} went away before it was installed")));
+                self.fail(Failure::Gone(format!("{name} disappeared before it was installed")));
             }
             Ok(Installation::Unfit(why)) => {
                 if let Some(plan) = &self.plan {
@@ -419,7 +397,7 @@ impl Fetch {
         self.sources[self.turn % self.sources.len()]
     }
 
-    /// Notes a failure and asks no more; it is dealt with when nothing works on the disk.
+    /// Records a failure and abandons outstanding requests. The failure is handled once no disk job is running.
     fn fail(&mut self, failure: Failure) {
         self.calls.clear();
         self.failed.get_or_insert(failure);
@@ -455,7 +433,7 @@ impl Fetch {
         }
     }
 
-    /// Asks for whatever can be done now.
+    /// Emits all effects that are currently possible.
     fn advance(&mut self, effects: &mut Vec<Effect>) {
         if self.failed.is_some() && self.job.is_some() {
             return;
@@ -484,13 +462,13 @@ impl Fetch {
     }
 
     fn work(&mut self, job: Job) -> u64 {
-        assert!(self.job.is_none(), "one piece of work at a time");
+        assert!(self.job.is_none(), "only one disk job may run at a time");
         let ticket = self.ticket();
         self.job = Some((ticket, job));
         ticket
     }
 
-    /// Goes through the files from the one at hand on.
+    /// Processes the manifest's files, starting at the current one.
     fn carry_on(&mut self, effects: &mut Vec<Effect>) {
         while let Some(plan) = &mut self.plan {
             let Some(target) = plan.target(plan.at) else {
@@ -516,7 +494,7 @@ impl Fetch {
                 }
                 Need::Copy(from) => {
                     if from == 0 && self.job.is_none() {
-                        // What is there is of no use: the first piece begins the file anew.
+                        // Any existing partial file is unusable. The first chunk recreates it.
                         self.parts.remove(&name);
                     }
                     self.copy(&target, name, from, effects);
@@ -526,7 +504,7 @@ impl Fetch {
         }
     }
 
-    /// Asks for pieces of a file that is on the disk up to `from`, and has the next one written.
+    /// Requests chunks of a file that is on disk up to offset `from`, and writes the next chunk if it has arrived.
     fn copy(&mut self, target: &Target, name: String, from: u64, effects: &mut Vec<Effect>) {
         let Some(plan) = &mut self.plan else { return };
         if self.calls.is_empty() && plan.arrived.is_empty() && self.job.is_none() {
@@ -538,7 +516,7 @@ impl Fetch {
             && plan.asked - from < chunk * TRANSFER_CHUNKS_IN_FLIGHT as u64
         {
             let (offset, lease) = (plan.asked, plan.manifest.lease);
-            let length = u32::try_from(chunk.min(target.fits.bytes - offset)).expect("a piece is small");
+            let length = u32::try_from(chunk.min(target.fits.bytes - offset)).expect("a chunk's length fits in u32");
             plan.asked += u64::from(length);
             self.tickets += 1;
             let (ticket, source) = (self.tickets, plan.source);
@@ -554,9 +532,9 @@ impl Fetch {
         }
     }
 
-    /// All files of the manifest, each as it was found to fit.
+    /// Describes the completed transfer for installation.
     fn incoming(&self) -> Incoming {
-        let plan = self.plan.as_ref().expect("its caller has one");
+        let plan = self.plan.as_ref().expect("the caller checked that there is a plan");
         let (mut copied, mut own) = (BTreeSet::new(), Vec::new());
         for target in (0..plan.files()).filter_map(|at| plan.target(at)) {
             let name = plan.name(target.file);

@@ -1,5 +1,5 @@
-//! What a source keeps for those who copy from it: the files of a snapshot, while they are asked for. It does not know
-//! who removes files, nor why.
+//! Leases on a source's snapshot files, which protect them from deletion while another node is fetching them. This module does not delete
+//! files itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::limits::{TRANSFER_LEASE, TRANSFER_LEASE_LEFT, TRANSFER_LEASES_MAX};
 use crate::storage::segment::folder;
 use crate::storage::snapshot;
 
-/// What a copy is made for. A node may copy the same shard for both.
+/// The purpose of a transfer. A node may fetch the same shard for both purposes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A replica of the node that copies.
+    /// For a replica on the fetching node.
     Replica,
-    /// A backup that the node makes.
+    /// For a backup that the fetching node runs.
     Backup,
 }
 
@@ -30,9 +30,9 @@ struct Lease {
     until: Duration,
 }
 
-/// The leases of one node, in memory: a node that restarts has given none.
+/// The leases that a node has granted. They are kept in memory and lost on restart.
 ///
-/// Invariant: at most `TRANSFER_LEASES_MAX`, and at most one for each holder, purpose and shard.
+/// Invariant: there are at most `TRANSFER_LEASES_MAX`, and at most one per holder, purpose and shard.
 #[derive(Clone, Debug)]
 pub struct Leases {
     leases: BTreeMap<u64, Lease>,
@@ -40,15 +40,15 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// None yet. Numbers begin above `first`: where each life of a node begins above all numbers of the one before, a
-    /// lease of an ended life is not taken for another.
+    /// Creates an empty set whose lease numbers start above `first`. If each run of the node starts above all numbers of the previous run,
+    /// an old lease is never mistaken for a new one.
     #[must_use]
     pub fn new(first: u64) -> Self {
         Self { leases: BTreeMap::new(), given: first }
     }
 
-    /// Gives a node a lease of a snapshot and the segments that it names, in the place of the one it had for the shard
-    /// and purpose; none where too many are given. `now` is the time since any fixed start.
+    /// Grants a lease on a snapshot and its segments, replacing the holder's lease for the same shard and purpose. Returns `None` if there
+    /// are too many leases. `now` is the time since any fixed instant.
     pub fn give(
         &mut self,
         now: Duration,
@@ -69,7 +69,8 @@ impl Leases {
         Some(self.given)
     }
 
-    /// The path of a leased file; the lease lives on from here. None where it is not this node's lease of that file.
+    /// Renews a lease and returns the path of one of its files. Returns `None` if the lease has expired, belongs to another holder or
+    /// shard, or does not cover the file.
     pub fn used(&mut self, now: Duration, holder: NodeId, number: u64, shard: ShardId, file: File) -> Option<String> {
         let lease = self.leases.get_mut(&number)?;
         if lease.until <= now || (lease.holder, lease.shard) != (holder, shard) {
@@ -83,13 +84,13 @@ impl Leases {
         leased.then(|| format!("{}/{}", folder(shard), file.name(lease.index)))
     }
 
-    /// The replica of a shard has left the node: what was leased of it is held for those alone who go on asking.
+    /// Drops a shard's idle leases after its replica has left this node. Leases in active use are kept.
     pub fn left(&mut self, now: Duration, shard: ShardId) {
         let idle = TRANSFER_LEASE - TRANSFER_LEASE_LEFT;
         self.leases.retain(|_, lease| lease.shard != shard || lease.until > now + idle);
     }
 
-    /// Whether a file, by its path in the data folder, must stay.
+    /// Returns whether a lease covers the file at `path`, which is relative to the data directory.
     #[must_use]
     pub fn hold(&self, now: Duration, path: &str) -> bool {
         let Some((within, name)) = path.rsplit_once('/') else { return false };
@@ -100,7 +101,7 @@ impl Leases {
         })
     }
 
-    /// How many live.
+    /// Returns the number of unexpired leases.
     #[must_use]
     pub fn living(&self, now: Duration) -> usize {
         self.leases.values().filter(|lease| lease.until > now).count()
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_holds_its_files_and_no_others_until_it_was_not_used_for_long() {
+    fn a_lease_protects_only_its_own_files_until_it_expires() {
         let mut leases = Leases::new(7);
         let (one, other) = (meta(0, 9), meta(10, 19));
         let mut now = Duration::from_secs(3);
@@ -148,11 +149,11 @@ mod tests {
         assert!(elsewhere.iter().all(|path| !leases.hold(now, path)));
         now += TRANSFER_LEASE;
         assert!(!leases.hold(now, &path_of(&one)));
-        assert_eq!(leases.used(now, NODE, lease, SHARD, file), None, "it ended");
+        assert_eq!(leases.used(now, NODE, lease, SHARD, file), None, "the lease has expired");
     }
 
     #[test]
-    fn a_lease_serves_its_holder_its_shard_and_its_files_alone() {
+    fn a_lease_is_valid_only_for_its_holder_shard_and_files() {
         let mut leases = Leases::new(0);
         let now = Duration::ZERO;
         let lease = leases.give(now, NODE, Purpose::Replica, SHARD, Index(5), &[meta(0, 9)]).unwrap();
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_lease_of_a_node_replaces_the_old_one_and_their_number_is_bounded() {
+    fn a_new_lease_replaces_the_old_one_and_the_number_of_leases_is_bounded() {
         let mut leases = Leases::new(0);
         let now = Duration::ZERO;
         let first = leases.give(now, NODE, Purpose::Replica, SHARD, Index(5), &[]).unwrap();
@@ -175,7 +176,7 @@ mod tests {
         assert!(!leases.hold(now, &snapshot::path(SHARD, Index(5))));
         let backup = leases.give(now, NODE, Purpose::Backup, SHARD, Index(7), &[]).unwrap();
         let path = snapshot::path(SHARD, Index(6));
-        assert_eq!(leases.used(now, NODE, second, SHARD, File::Snapshot), Some(path), "a backup takes nothing away");
+        assert_eq!(leases.used(now, NODE, second, SHARD, File::Snapshot), Some(path), "a backup's lease does not replace a replica's");
         assert!(leases.used(now, NODE, backup, SHARD, File::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
             leases.give(now, NodeId(9), Purpose::Replica, ShardId(shard), Index(1), &[]).unwrap();
@@ -183,30 +184,30 @@ mod tests {
         assert_eq!(leases.give(now, NodeId(10), Purpose::Replica, SHARD, Index(1), &[]), None);
         assert!(
             leases.give(now + TRANSFER_LEASE, NodeId(10), Purpose::Replica, SHARD, Index(1), &[]).is_some(),
-            "the old ones ended"
+            "the old leases have expired"
         );
         assert_eq!(leases.living(now + TRANSFER_LEASE), 1);
     }
 
     #[test]
-    fn of_a_replica_that_has_left_only_those_who_go_on_asking_keep_their_lease() {
+    fn only_active_leases_survive_the_removal_of_a_replica() {
         let mut leases = Leases::new(0);
         let start = Duration::from_secs(1);
         let idle = leases.give(start, NODE, Purpose::Replica, SHARD, Index(5), &[]).unwrap();
         let asks = leases.give(start, NodeId(3), Purpose::Replica, SHARD, Index(5), &[]).unwrap();
         leases.give(start, NODE, Purpose::Replica, ShardId(9), Index(1), &[]).unwrap();
         leases.left(start, SHARD);
-        assert_eq!(leases.living(start), 3, "it may only have begun");
+        assert_eq!(leases.living(start), 3, "a new lease does not count as idle");
         let now = start + TRANSFER_LEASE_LEFT;
         leases.used(now, NodeId(3), asks, SHARD, File::Snapshot).unwrap();
         leases.left(now, SHARD);
         assert_eq!(leases.used(now, NODE, idle, SHARD, File::Snapshot), None);
         assert!(leases.used(now, NodeId(3), asks, SHARD, File::Snapshot).is_some());
-        assert!(leases.hold(now, &snapshot::path(ShardId(9), Index(1))), "another shard's");
+        assert!(leases.hold(now, &snapshot::path(ShardId(9), Index(1))), "another shard's lease is not affected");
     }
 
     #[test]
-    fn a_name_of_a_segment_is_that_of_its_manifest() {
+    fn a_segment_file_has_the_same_name_as_in_its_manifest() {
         let meta = meta(12, 345);
         assert_eq!(File::Segment { from: meta.from, to: meta.to }.name(Index(1)), meta.name());
         assert_eq!(segment_offsets(&meta.name()), Some((meta.from, meta.to)));

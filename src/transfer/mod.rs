@@ -1,9 +1,10 @@
-//! Copying a group's snapshot from another node: the newest snapshot file of a source and the segments that it names.
+//! Snapshot transfer: fetches a group's newest snapshot file and its segments from another node.
 //!
-//! [`wire`] is what two nodes say to each other; [`Leases`] is what a source keeps for those who copy from it; [`Pace`]
-//! bounds what a node copies in a second; [`Fetch`] decides, step by step, what the copying node does next. All files are
-//! known by length and hash, so a copy goes on after a restart, with another source, and with what is here already.
-//! [`repair`] says what is asked for where one file is damaged. The room does not know who needs a copy, what is in the files, or how bytes travel.
+//! [`wire`] defines the messages. [`Leases`] keeps a source's files from being deleted during a transfer. [`Pace`] limits a node's transfer
+//! rate. [`Fetch`] is the receiver's state machine. [`repair`] selects what to fetch when a single file is damaged.
+//!
+//! Files are identified by length and hash, so a transfer can resume after a restart, switch to another source, and reuse local files. This
+//! module does not know who needs a transfer, what the files contain, or how bytes are sent.
 
 mod error;
 mod fetch;

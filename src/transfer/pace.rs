@@ -1,52 +1,53 @@
-//! What a node copies or reads through in a second: so much at all times, or only while it stores records, so that they
-//! never wait for copies. It is told the time and answers how long to wait; it never refuses, so its callers bound how much
-//! waits.
+//! A rate limiter for a node's transfers and scrubbing. It applies either always, or only while the node is storing records, so that ingest
+//! never waits for transfers.
+//!
+//! The caller passes in the time and gets back a delay. The limiter never rejects a request, so callers must bound how many wait.
 
 use std::time::Duration;
 
 use crate::limits::TRANSFER_ALONE_AFTER;
 
-/// A bucket of bytes that fills at a steady rate. Shared by all copies of a node.
+/// A token bucket of bytes, shared by all transfers of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     bytes_per_second: u64,
-    /// How far the time of what was let through may lag behind the clock: what a pause saves up.
+    /// The bucket's capacity, as the time needed to refill it.
     burst: Duration,
-    /// When everything that was let through is paid for.
+    /// The time at which all granted bytes are paid for.
     paid: Duration,
-    /// Until when records count as being stored, and nothing passes freely; none: it never does.
+    /// The limit applies until this time, because records were stored recently. `None` means that it always applies.
     held_until: Option<Duration>,
 }
 
 impl Pace {
-    /// A full bucket.
+    /// Creates a limiter that always applies.
     ///
     /// # Panics
-    /// Where nothing would ever pass.
+    /// Panics if `bytes_per_second` is zero.
     #[must_use]
     pub fn new(bytes_per_second: u64, burst_bytes: u64) -> Self {
-        assert!(bytes_per_second > 0, "a pace of nothing never ends");
+        assert!(bytes_per_second > 0, "the rate must be greater than zero");
         let mut pace = Self { bytes_per_second, burst: Duration::ZERO, paid: Duration::ZERO, held_until: None };
         pace.burst = pace.cost(burst_bytes);
         pace
     }
 
-    /// One that holds back only while records are stored.
+    /// Creates a limiter that applies only while records are being stored.
     ///
     /// # Panics
-    /// Where nothing would ever pass then.
+    /// Panics if `bytes_per_second` is zero.
     #[must_use]
     pub fn beside_records(bytes_per_second: u64, burst_bytes: u64) -> Self {
         Self { held_until: Some(Duration::ZERO), ..Self::new(bytes_per_second, burst_bytes) }
     }
 
-    /// Takes note that a record is stored.
+    /// Notes that a record was stored, which keeps the limit active.
     pub fn stores(&mut self, now: Duration) {
         self.held_until = self.held_until.map(|until| until.max(now + TRANSFER_ALONE_AFTER));
     }
 
-    /// How long to wait before so many bytes may be asked for. The bytes count as asked for then. `now` is the time since
-    /// any fixed start; one before an earlier one only makes callers wait.
+    /// Reserves `bytes` and returns how long the caller must wait before using them. `now` is the time since any fixed instant. If it goes
+    /// backwards, callers only wait longer.
     pub fn reserve(&mut self, now: Duration, bytes: u64) -> Duration {
         if self.held_until.is_some_and(|until| now >= until) {
             return Duration::ZERO;
@@ -72,7 +73,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn no_span_of_time_lets_more_through_than_its_share_and_the_burst(
+        fn no_interval_exceeds_the_rate_plus_the_burst(
             asks in prop::collection::vec((0..500_u64, 1..200_u64), 1..60),
         ) {
             let mut pace = Pace::new(1_000, 300);
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_copy_is_held_to_the_rate_and_not_below() {
+    fn a_steady_transfer_runs_at_exactly_the_rate() {
         let mut pace = Pace::new(1_000, 0);
         let mut now = Duration::from_secs(5);
         for _ in 0..100 {
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_held_to_the_rate_only_while_records_are_stored() {
+    fn the_limit_applies_only_while_records_are_being_stored() {
         let (mut pace, second) = (Pace::beside_records(1_000, 0), Duration::from_secs(1));
         assert_eq!([pace.reserve(second, 90_000), pace.reserve(second, 90_000)], [Duration::ZERO; 2]);
         pace.stores(second);

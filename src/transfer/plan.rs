@@ -1,4 +1,4 @@
-//! A manifest that is being carried out, and what is to be done about each file it names. It does not know who does it.
+//! Tracks the progress through a source's manifest and decides the next action for each file. It performs no actions itself.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,33 @@ use crate::entry::SegmentMeta;
 use crate::id::NodeId;
 use crate::storage::copy::{Measured, PART};
 
-/// A file under its final name. The hash is that which was read.
+/// A local file with its final name. `hash` is set once the file has been hashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Here {
     pub(super) bytes: u64,
     pub(super) hash: Option<u128>,
 }
 
-/// A file under its temporary name.
+/// A local `.part` file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartialFile {
     pub(super) bytes: u64,
-    /// The hash of the file whose pieces it was made of; none where an earlier copy left it.
+    /// The hash of the source file that its chunks came from, or `None` if an earlier transfer left it.
     pub(super) of: Option<u128>,
-    /// The hash that was read when it was complete.
+    /// The verified hash, once the file is complete.
     pub(super) hash: Option<u128>,
 }
 
-/// A file that a manifest names.
+/// A file in a manifest.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target {
     pub(super) file: File,
     pub(super) fits: Measured,
-    /// The sum of its records' digests; the snapshot has none.
+    /// The sum of a segment's record digests. `None` for the snapshot file.
     pub(super) digest: Option<u128>,
 }
 
-/// What is to be done about a file.
+/// The next action for a file.
 #[derive(Debug)]
 pub(super) enum Need {
     Nothing,
@@ -43,32 +43,32 @@ pub(super) enum Need {
     Copy(u64),
 }
 
-/// A manifest that is being carried out.
+/// The progress through one source's manifest.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) source: NodeId,
     pub(super) manifest: Manifest,
-    /// The file that is being looked at; those before it fit.
+    /// The index of the current file. All earlier files are complete.
     pub(super) at: usize,
-    /// Bytes of those before it, and of all.
+    /// The total size of the earlier files, and of all files.
     pub(super) bytes: (u64, u64),
-    /// How far the file at hand was asked for.
+    /// The offset up to which the current file has been requested.
     pub(super) asked: u64,
-    /// Pieces of it that came and are not on the disk, by offset.
+    /// Received chunks of the current file that are not written yet, by offset.
     pub(super) arrived: BTreeMap<u64, Bytes>,
 }
 
-/// How a file that has its name already fits.
+/// The way in which an existing local file satisfies a manifest entry.
 #[derive(Debug)]
 pub(super) enum FileFit {
-    /// It is the file that the manifest names.
+    /// It is identical to the manifest's file.
     Named,
-    /// It holds the same records in other bytes, and is whole.
+    /// It is an intact, different encoding of the same records.
     Own(SegmentMeta),
 }
 
 impl Target {
-    /// Whether a file that has its name already fits, and how.
+    /// Returns how an existing local file satisfies this target, if it does.
     pub(super) fn place(&self, here: Option<&Here>, own: Option<&SegmentMeta>) -> Option<FileFit> {
         let here = here?;
         let found = Measured { bytes: here.bytes, hash: here.hash? };
@@ -79,7 +79,7 @@ impl Target {
         own.filter(|own| found == Measured { bytes: own.bytes, hash: own.hash }).map(|own| FileFit::Own(*own))
     }
 
-    /// What is to be done before the file of this name fits.
+    /// Returns the next action for the file `name`.
     pub(super) fn need(
         &self,
         here: Option<&Here>,
@@ -120,7 +120,7 @@ impl Plan {
         self.manifest.segments.len() + 1
     }
 
-    /// A file by its place: the segments, then the snapshot.
+    /// Returns the file at index `at`. The segments come first, then the snapshot.
     pub(super) fn target(&self, at: usize) -> Option<Target> {
         if at == self.manifest.segments.len() {
             return Some(Target { file: File::Snapshot, fits: self.manifest.file(), digest: None });

@@ -1,5 +1,4 @@
-//! What a node that misses one file asks of another, and what the two tell of each other's segments. It does not know how
-//! the bytes travel, nor who asks.
+//! Selects the files to fetch from a peer to replace a damaged one, and compares the segments of two replicas. This module does no I/O.
 
 use super::wire::{ChunkRequest, File, Manifest};
 use crate::entry::{Position, SegmentMeta};
@@ -7,26 +6,24 @@ use crate::id::{Index, NodeId, Offset, ShardId};
 use crate::limits::TRANSFER_CHUNK_BYTES;
 use crate::storage::copy::Measured;
 
-/// A file that is damaged here.
+/// A damaged local file that needs a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// A segment, as the newest snapshot here names it. Another replica may hold its records in other bytes.
+    /// A segment, as the newest local snapshot describes it. Another replica may encode its records differently.
     Segment(SegmentMeta),
-    /// The snapshot of one position; no other can take its place where the log goes on from it.
+    /// The snapshot at this index. No other will do, because the Raft log continues from it.
     Snapshot(Index),
 }
 
-/// What a source has of it.
+/// A source's file that can serve as a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
-    /// The same records.
     Segment(SegmentMeta),
-    /// The snapshot.
     Snapshot(Position, Measured),
 }
 
 impl Offer {
-    /// The file as its source names it.
+    /// Returns the file's identifier in requests to the source.
     #[must_use]
     pub const fn file(&self) -> File {
         match self {
@@ -35,7 +32,7 @@ impl Offer {
         }
     }
 
-    /// Its name here, once it is in its place.
+    /// Returns the file's final local name.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -44,7 +41,6 @@ impl Offer {
         }
     }
 
-    /// Its length.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         match self {
@@ -53,28 +49,28 @@ impl Offer {
         }
     }
 
-    /// Every question that its bytes answer, in the order of the file.
+    /// Returns the chunk requests that cover the file, in order.
     pub fn questions(&self, shard: ShardId, lease: u64) -> impl Iterator<Item = ChunkRequest> + Send + use<> {
         let (file, bytes, chunk) = (self.file(), self.bytes(), TRANSFER_CHUNK_BYTES as u64);
         (0..bytes.div_ceil(chunk)).map(move |at| {
             let offset = at * chunk;
-            let length = u32::try_from(chunk.min(bytes - offset)).expect("a piece is small");
+            let length = u32::try_from(chunk.min(bytes - offset)).expect("a chunk's length fits in u32");
             ChunkRequest { shard, lease, file, offset, length }
         })
     }
 }
 
-/// What the source of a manifest has of a file.
+/// Finds an exact replacement for `wanted` in a source's manifest.
 ///
 /// # Errors
-/// Why it is of no use, for people to read.
+/// Returns a description of why the source has none.
 pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offer, String> {
     match wanted {
         Wanted::Segment(own) => {
             let theirs = manifest.segments.iter().find(|meta| (meta.from, meta.to) == (own.from, own.to));
             match theirs {
                 Some(theirs) if theirs.digest == own.digest => Ok(Offer::Segment(*theirs)),
-                Some(_) => Err(format!("{} of node {source} holds other records", own.name())),
+                Some(_) => Err(format!("{} on node {source} has different records", own.name())),
                 None => Err(format!("node {source} has no {}", own.name())),
             }
         }
@@ -83,16 +79,16 @@ pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offe
         }
         Wanted::Snapshot(index) => {
             let found = manifest.position.index;
-            Err(format!("the newest snapshot of node {source} is through {found}, that through {index} is needed"))
+            Err(format!("the newest snapshot of node {source} is through index {found}, but the one through {index} is needed"))
         }
     }
 }
 
-/// What to copy from a source in the place of a damaged file. Where the two replicas have not merged the same segments that
-/// may be several, or one that holds more: then all that lies between two offsets is replaced at which both cut.
+/// Selects the files to fetch from a source to replace a damaged file. If the two replicas compacted differently, this may be several
+/// segments or one larger one. The whole range between two segment boundaries that both replicas share is then replaced.
 ///
 /// # Errors
-/// Why the source is of no use, for people to read.
+/// Returns a description of why the source has no replacement.
 pub fn replacements(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Vec<Offer>, String> {
     let exact = find(source, manifest, wanted);
     let (Wanted::Segment(own), Err(why)) = (wanted, &exact) else { return exact.map(|offer| vec![offer]) };
@@ -104,8 +100,8 @@ pub fn replacements(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Res
     if holds_more { Ok(theirs().copied().map(Offer::Segment).collect()) } else { Err(why.clone()) }
 }
 
-/// The segments of the same offsets that hold other records on two replicas: one of the two is wrong about what the
-/// group agreed on.
+/// Returns the offset ranges of segments that both replicas have but whose records differ. In that case one replica has diverged from what
+/// the group committed.
 #[must_use]
 pub fn diverging(own: &[SegmentMeta], theirs: &[SegmentMeta]) -> Vec<(Offset, Offset)> {
     let mut theirs = theirs.iter().peekable();
@@ -149,19 +145,19 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_asked_for_the_same_records_in_whatever_bytes() {
+    fn a_replacement_needs_the_same_records_but_not_the_same_bytes() {
         let own = meta(10, 19, 3);
         let theirs = SegmentMeta { bytes: 900, hash: 1, ..own };
         let has = manifest(vec![meta(0, 9, 1), theirs]);
         assert_eq!(find(PEER, &has, &Wanted::Segment(own)), Ok(Offer::Segment(theirs)));
         let other = find(PEER, &has, &Wanted::Segment(meta(10, 19, 4))).unwrap_err();
-        assert!(other.contains("other records"), "{other}");
+        assert!(other.contains("different records"), "{other}");
         let none = find(PEER, &has, &Wanted::Segment(meta(10, 18, 3))).unwrap_err();
         assert!(none.contains("has no"), "{none}");
     }
 
     #[test]
-    fn where_a_source_has_merged_otherwise_all_between_two_common_cuts_is_copied() {
+    fn different_compaction_replaces_the_range_between_common_boundaries() {
         let has = manifest(vec![meta(0, 9, 1), meta(10, 39, 6), meta(40, 49, 4), meta(50, 59, 5)]);
         let of = |from, to, digest| {
             let offers = replacements(PEER, &has, &Wanted::Segment(meta(from, to, digest)))?;
@@ -169,25 +165,25 @@ mod tests {
         };
         let names = |at: &[usize]| Ok(at.iter().map(|at| has.segments[*at].name()).collect());
         assert_eq!(of(0, 9, 1), names(&[0]));
-        assert_eq!(of(20, 29, 2), names(&[1]), "it has merged, and this node has not");
-        assert_eq!(of(40, 59, 9), names(&[2, 3]), "this node has merged, and it has not");
+        assert_eq!(of(20, 29, 2), names(&[1]), "only the source has compacted");
+        assert_eq!(of(40, 59, 9), names(&[2, 3]), "only this node has compacted");
         assert_eq!(of(30, 49, 9), names(&[1, 2]));
-        assert!(of(40, 59, 8).unwrap_err().contains("has no"), "other records");
-        assert!(of(0, 9, 2).unwrap_err().contains("other records"));
-        assert!(of(50, 69, 5).unwrap_err().contains("has no"), "it has less");
+        assert!(of(40, 59, 8).unwrap_err().contains("has no"), "the records differ");
+        assert!(of(0, 9, 2).unwrap_err().contains("different records"));
+        assert!(of(50, 69, 5).unwrap_err().contains("has no"), "the source covers only part of the range");
     }
 
     #[test]
-    fn only_the_snapshot_of_the_same_position_will_do() {
+    fn only_a_snapshot_at_the_same_index_is_a_replacement() {
         let has = manifest(Vec::new());
         let offer = find(PEER, &has, &Wanted::Snapshot(Index(40))).unwrap();
         assert_eq!(offer, Offer::Snapshot(has.position, Measured { bytes: 5, hash: 6 }));
-        assert!(find(PEER, &has, &Wanted::Snapshot(Index(39))).unwrap_err().contains("through 40"));
+        assert!(find(PEER, &has, &Wanted::Snapshot(Index(39))).unwrap_err().contains("through index 40"));
     }
 
     proptest! {
         #[test]
-        fn the_questions_cover_the_file_once_and_in_order(bytes in 1..3_000_000_u64) {
+        fn chunk_requests_cover_the_file_once_and_in_order(bytes in 1..3_000_000_u64) {
             let offer = Offer::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
             let mut end = 0;
             for question in offer.questions(ShardId(3), 8) {
@@ -199,7 +195,7 @@ mod tests {
         }
 
         #[test]
-        fn every_segment_of_the_same_offsets_and_other_records_is_found(
+        fn every_segment_with_equal_offsets_and_different_records_is_found(
             own in prop::collection::btree_map(0..30_u64, (0..2_u64, 0..2_u128), 0..20),
             theirs in prop::collection::btree_map(0..30_u64, (0..2_u64, 0..2_u128), 0..20),
         ) {

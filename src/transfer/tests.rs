@@ -1,4 +1,4 @@
-//! Copies between disks in memory, against sources that fail, lie, restart and move on.
+//! Tests transfers between in-memory disks, with sources that fail, send corrupt data, restart and take new snapshots.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const SHARD: ShardId = ShardId(2);
 const NODE: NodeId = NodeId(9);
 const WANTED: Index = Index(40);
 
-/// Bytes of a segment, from a part of a piece to several pieces; they depend on the flavour.
+/// Returns a segment's bytes, between a partial chunk and several chunks long. They depend on `flavour`.
 fn segment_bytes(at: u64, flavour: u64) -> Vec<u8> {
     let mut draws = Draws::new(at << 8 | flavour);
     let words = TRANSFER_CHUNK_BYTES / 8 * (at as usize % 3) + draws.below(9_000) as usize + 1;
@@ -42,7 +42,7 @@ fn state(seed: u64, index: u64, segments: u64, flavour: u64) -> LossyDisk {
     disk
 }
 
-/// The newest snapshot of a disk, with the digests of its segments, every byte of which is right.
+/// Verifies a disk's newest snapshot and its segments, and returns its index and their digests.
 fn whole(disk: &LossyDisk) -> Option<(Index, Vec<u128>)> {
     let latest = snapshot::latest(disk, SHARD).unwrap();
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
@@ -53,11 +53,11 @@ fn whole(disk: &LossyDisk) -> Option<(Index, Vec<u128>)> {
     Some((snapshot.position.index, snapshot.segments.iter().map(|meta| meta.digest).collect()))
 }
 
-/// A node that others copy from.
+/// A simulated source node.
 struct Source {
     disk: LossyDisk,
     leases: Leases,
-    /// Of a hundred pieces so many have a byte that is wrong.
+    /// The percentage of chunks with a corrupt byte.
     lies: u64,
 }
 
@@ -89,11 +89,11 @@ impl Source {
     }
 }
 
-/// One node that copies, its sources, and what is on its way.
+/// A receiving node, its sources, and the pending effects.
 struct World {
     now: Duration,
     draws: Draws,
-    /// Of a hundred calls so many fail.
+    /// The percentage of requests that fail.
     losses: u64,
     disk: LossyDisk,
     sources: Vec<Source>,
@@ -116,7 +116,7 @@ impl World {
         Fetch::new(SHARD, WANTED, (0..sources.len() as u64).map(NodeId).collect())
     }
 
-    /// The process dies, with or without the machine, and a new copy begins.
+    /// Crashes the process or the whole host, and starts a new transfer.
     fn restart(&mut self) {
         if self.draws.below(2) == 0 {
             self.disk.crash()
@@ -148,7 +148,7 @@ impl World {
         assert!(progress.bytes.0 <= progress.bytes.1 && progress.files.0 <= progress.files.1, "{progress:?}");
     }
 
-    /// Carries out any of what is on its way, or lets time pass.
+    /// Performs a random pending effect, or advances time if there is none.
     fn step(&mut self) {
         if self.pending.is_empty() {
             self.now += TRANSFER_TICK;
@@ -191,7 +191,7 @@ impl World {
                 let outcome = copy::install(&self.disk, &incoming).map_err(|error| error.to_string());
                 Event::Installed { ticket, outcome }
             }
-            Effect::Arrived(_) | Effect::GaveUp { .. } => unreachable!("taken when they came"),
+            Effect::Arrived(_) | Effect::GaveUp { .. } => unreachable!("final effects are never queued"),
         };
         self.event(event);
     }
@@ -203,7 +203,7 @@ impl World {
             }
             self.step();
         }
-        panic!("a copy neither arrives nor is given up: {:?}", self.fetch);
+        panic!("the transfer neither completed nor failed: {:?}", self.fetch);
     }
 }
 
@@ -212,7 +212,7 @@ fn bytes_of(disk: &LossyDisk, part: &str) -> u64 {
 }
 
 #[test]
-fn a_copy_into_an_empty_folder_is_what_the_source_has_and_each_byte_travels_once() {
+fn a_transfer_to_an_empty_directory_sends_each_byte_once() {
     let source = state(1, 45, 5, 0);
     let total = bytes_of(&source, "/");
     let mut world = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
@@ -224,7 +224,7 @@ fn a_copy_into_an_empty_folder_is_what_the_source_has_and_each_byte_travels_once
 }
 
 #[test]
-fn only_what_is_lacking_is_copied() {
+fn only_missing_files_are_transferred() {
     let source = state(1, 45, 5, 0);
     let target = state(2, 30, 3, 0);
     let total = bytes_of(&source, "/") - bytes_of(&target, ".blocks");
@@ -235,7 +235,7 @@ fn only_what_is_lacking_is_copied() {
 }
 
 #[test]
-fn own_segments_of_other_bytes_stay_and_are_not_copied() {
+fn local_segments_with_a_different_encoding_are_kept() {
     let source = state(1, 45, 5, 0);
     let target = state(2, 30, 3, 1);
     let own = copy::survey(&target, SHARD).unwrap().own;
@@ -246,7 +246,7 @@ fn own_segments_of_other_bytes_stay_and_are_not_copied() {
 }
 
 #[test]
-fn a_damaged_own_segment_is_copied_anew() {
+fn a_damaged_local_segment_is_fetched_again() {
     let target = state(2, 30, 3, 0);
     let damaged = copy::survey(&target, SHARD).unwrap().own[1];
     assert!(target.flip_bit(&format!("{}/{}", folder(SHARD), damaged.name()), 400, 3));
@@ -256,7 +256,7 @@ fn a_damaged_own_segment_is_copied_anew() {
 }
 
 #[test]
-fn an_older_snapshot_and_a_node_without_one_are_passed_over() {
+fn sources_with_an_old_snapshot_or_none_are_skipped() {
     let sources =
         vec![Source::new(state(1, 39, 5, 0)), Source::new(LossyDisk::new(3)), Source::new(state(4, 41, 5, 0))];
     let mut world = World::new(1, LossyDisk::new(2), sources);
@@ -267,20 +267,20 @@ fn an_older_snapshot_and_a_node_without_one_are_passed_over() {
 }
 
 #[test]
-fn wrong_bytes_are_never_installed_and_another_source_makes_them_good() {
+fn corrupt_data_is_never_installed_and_another_source_replaces_it() {
     let liar = || Source { lies: 100, ..Source::new(state(1, 45, 5, 0)) };
     let mut world = World::new(1, state(2, 30, 2, 0), vec![liar()]);
     let why = world.run().unwrap_err();
-    assert!(why.contains("has not the length and hash"), "{why}");
+    assert!(why.contains("does not match the length and hash"), "{why}");
     assert_eq!(whole(&world.disk).unwrap().0, Index(30));
-    assert!(world.chunks <= u64::from(TRANSFER_ROUNDS_MAX) * 6, "{} pieces", world.chunks);
+    assert!(world.chunks <= u64::from(TRANSFER_ROUNDS_MAX) * 6, "{} chunks", world.chunks);
     let mut world = World::new(1, LossyDisk::new(2), vec![liar(), Source::new(state(1, 45, 5, 0))]);
     world.run().unwrap();
     assert!(whole(&world.disk).is_some());
 }
 
 #[test]
-fn every_piece_with_a_wrong_byte_is_found_before_the_copy_is_installed() {
+fn every_corrupt_chunk_is_detected_before_installation() {
     let source = state(1, 45, 4, 0);
     let mut honest = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
     honest.run().unwrap();
@@ -294,13 +294,13 @@ fn every_piece_with_a_wrong_byte_is_found_before_the_copy_is_installed() {
             lied |= before == wrong && world.chunks > before;
         }
         assert!(lied && matches!(world.outcome, Some(Ok(_))));
-        assert!(world.copied > honest.copied, "piece {wrong} was copied again");
+        assert!(world.copied > honest.copied, "chunk {wrong} must be fetched again");
         assert_eq!(whole(&world.disk), whole(&source));
     }
 }
 
 #[test]
-fn what_an_earlier_copy_left_is_continued_and_what_it_spoilt_is_begun_anew() {
+fn a_partial_file_is_resumed_and_a_corrupt_one_is_fetched_again() {
     let source = state(1, 45, 5, 0);
     let total = bytes_of(&source, "/");
     let mut world = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
@@ -312,7 +312,7 @@ fn what_an_earlier_copy_left_is_continued_and_what_it_spoilt_is_begun_anew() {
     world.fetch = World::fetch(&world.sources);
     world.pending.clear();
     world.run().unwrap();
-    assert_eq!(world.copied, total, "{before} bytes were there");
+    assert_eq!(world.copied, total, "{before} bytes were already present");
     let mut world = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
     let first = copy::newest(&source, SHARD).unwrap().unwrap().segments[0];
     copy::append(&world.disk, SHARD, &first.name(), 5_000, 0, &[0; 5_000]).unwrap();
@@ -322,7 +322,7 @@ fn what_an_earlier_copy_left_is_continued_and_what_it_spoilt_is_begun_anew() {
 }
 
 #[test]
-fn a_copy_goes_on_with_the_leased_snapshot_while_its_source_moves_on() {
+fn a_transfer_keeps_its_leased_snapshot_when_the_source_takes_a_new_one() {
     let source = state(1, 45, 5, 0);
     let mut world = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
     while world.copied == 0 {
@@ -334,7 +334,7 @@ fn a_copy_goes_on_with_the_leased_snapshot_while_its_source_moves_on() {
 }
 
 #[test]
-fn a_source_that_forgot_its_leases_is_asked_for_a_new_manifest() {
+fn a_source_that_lost_its_leases_is_asked_for_a_new_manifest() {
     let source = state(1, 45, 5, 0);
     let mut world = World::new(1, LossyDisk::new(2), vec![Source::new(source.clone())]);
     while world.copied < 300_000 {
@@ -348,7 +348,7 @@ fn a_source_that_forgot_its_leases_is_asked_for_a_new_manifest() {
 }
 
 #[test]
-fn a_full_disk_ends_a_copy_and_leaves_what_was_there() {
+fn a_full_disk_fails_the_transfer_and_keeps_the_old_state() {
     let target = state(2, 30, 2, 0);
     let mut world = World::new(1, target.clone(), vec![Source::new(state(1, 45, 5, 0))]);
     target.set_capacity(target.used_bytes() + 100_000);
@@ -364,7 +364,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20))]
 
     #[test]
-    fn whatever_fails_a_copy_is_whole_or_the_old_state_is(
+    fn any_failure_leaves_the_complete_new_state_or_the_old_one(
         seed in any::<u64>(),
         old in 0..4_u64,
         flavours in prop::collection::vec(0..2_u64, 1..4),
@@ -405,7 +405,7 @@ proptest! {
             }
             Err(why) => prop_assert!(losses > 0 || lies.iter().any(|lies| *lies > 0), "{}", why),
         }
-        // With sources that do not fail, what is left is no obstacle.
+        // With healthy sources, leftovers must not block the next transfer.
         world.losses = 0;
         world.sources.iter_mut().for_each(|source| source.lies = 0);
         world.fetch = World::fetch(&world.sources);

@@ -1,17 +1,17 @@
-//! What nodes say to each other when a snapshot or a segment is copied, byte by byte.
+//! The wire format of snapshot and segment transfers between nodes.
 //!
-//! Every message but a piece is one version byte, now 1, and one MessagePack value: structures as arrays, `hash` and
-//! `digest` as 16 bytes of binary, the highest first.
+//! Every message except a chunk response is one version byte, currently 1, followed by one MessagePack value. Structs are encoded as
+//! arrays, and `hash` and `digest` as 16 big-endian bytes of binary.
 //!
 //! ```text
 //! manifest request   [shard u32, keep bool]
-//! manifest answer    [lease u64, [index u64, term u64], bytes u64, hash, segments]: bytes and hash of the snapshot file
+//! manifest response  [lease u64, [index u64, term u64], bytes u64, hash, segments]: bytes and hash of the snapshot file
 //!                    segments: an array of [from, to, bytes, hash, digest, earliest, latest, raw bytes]
 //! chunk request      [shard u32, lease u64, file, offset u64, length u32]
 //!                    file: the string "Snapshot", or {"Segment": [from, to]}
-//! chunk answer       the bytes of the file, nothing before or behind them
+//! chunk response     the raw bytes of the file, without framing
 //! block request      [shard u32, [from, to], block u32]
-//! block answer       [blocks u32, file bytes u64, xxh3-64 of the block, block]: the first two of the whole segment
+//! block response     [blocks u32, file bytes u64, xxh3-64 of the block, block]: the first two describe the whole segment
 //! refusal            the detail of an application fault: "NoSnapshot", "Gone", "Busy", or {"Failed": text}
 //! ```
 
@@ -31,46 +31,43 @@ use crate::versioned;
 /// The version of these messages.
 pub const VERSION: u8 = 1;
 
-/// A source is asked for its newest snapshot of a group.
+/// Requests the manifest of a source's newest snapshot of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManifestRequest {
-    /// The group.
     pub shard: ShardId,
-    /// Whether the files are kept for the node that asks, which will copy some of them; otherwise it only compares.
+    /// Whether to lease the files to the requester. `false` if it only compares manifests.
     pub keep: bool,
 }
 
-/// What a source says of its newest snapshot.
+/// A source's description of its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Under which the source keeps the files until it was not used for `TRANSFER_LEASE`; 0 where it keeps none.
+    /// The lease on the files, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
     pub lease: u64,
-    /// The last entry in the snapshot.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// Length of the snapshot's own file.
+    /// The length of the snapshot file.
     pub bytes: u64,
-    /// xxh3-128 of the snapshot's own file.
+    /// The xxh3-128 of the snapshot file.
     pub hash: u128,
-    /// Every segment that it names, in order of offsets.
+    /// The referenced segments, in offset order.
     pub segments: Vec<SegmentMeta>,
 }
 
-/// One of the files of a manifest.
+/// Identifies one of a manifest's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum File {
-    /// The snapshot's own.
     Snapshot,
-    /// That of a segment.
     Segment {
-        /// The offset of its first record.
+        /// The offset of the first record.
         from: Offset,
-        /// The offset of its last record.
+        /// The offset of the last record.
         to: Offset,
     },
 }
 
 impl File {
-    /// Its name in the folder of its group, where the snapshot is through `index`.
+    /// Returns the file's name in its group's directory. `index` is the snapshot's index.
     #[must_use]
     pub fn name(self, index: Index) -> String {
         match self {
@@ -80,53 +77,48 @@ impl File {
     }
 }
 
-/// A source is asked for a piece of a file.
+/// Requests a chunk of a file from a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkRequest {
-    /// The group.
     pub shard: ShardId,
-    /// The lease of the manifest that names the file.
+    /// The lease from the manifest that lists the file.
     pub lease: u64,
-    /// Which file.
     pub file: File,
-    /// Where the piece begins.
     pub offset: u64,
-    /// Its length; at most `TRANSFER_CHUNK_BYTES`, and not past the end of the file.
+    /// At most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
     pub length: u32,
 }
 
-/// A leader is asked for a block of a segment that it seals or merges.
+/// Requests a block of a segment that the leader is sealing or compacting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRequest {
-    /// The shard.
     pub shard: ShardId,
-    /// The first and the last offset of the segment.
+    /// The segment's first and last offset.
     pub offsets: (Offset, Offset),
-    /// The number of the block, from 0.
+    /// The block's index, starting at 0.
     pub block: usize,
 }
 
-/// One block of a leader's segment.
+/// The response to a [`BlockRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
-    /// How many blocks the segment has.
+    /// The number of blocks in the segment.
     pub blocks: usize,
-    /// The length of its file.
+    /// The length of the segment file.
     pub file_bytes: u64,
-    /// The block.
     pub bytes: Bytes,
 }
 
-/// Why a source gives nothing.
+/// The reason that a source refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// It has no whole snapshot of the group.
+    /// The source has no intact snapshot of the group.
     NoSnapshot,
-    /// It does not know the lease, or does not have the file any more: a new manifest is needed.
+    /// The source no longer has the lease or the file. The requester needs a new manifest.
     Gone,
-    /// It keeps files for too many others, or still writes the segment.
+    /// The source has granted too many leases, or is still writing the segment.
     Busy,
-    /// Anything else, for people to read.
+    /// Any other failure, with a description.
     Failed(String),
 }
 
@@ -139,40 +131,34 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferError> {
 }
 
 impl ManifestRequest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
         decode(bytes)
     }
 }
 
 impl Manifest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
 
-    /// Reads it.
+    /// Decodes and validates a manifest.
     ///
     /// # Errors
-    /// It cannot be read, or no snapshot can be like this.
+    /// Fails if it cannot be decoded or is inconsistent.
     pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
         let manifest: Self = decode(bytes)?;
         let wrong = |why| Err(TransferError::Manifest(why));
         if manifest.segments.len() > TRANSFER_SEGMENTS_MAX {
-            return wrong("it names too many segments");
+            return wrong("it lists too many segments");
         }
         if manifest.bytes == 0 || manifest.segments.iter().any(|meta| meta.bytes == 0) {
-            return wrong("it names an empty file");
+            return wrong("it lists an empty file");
         }
         let apart = manifest.segments.windows(2).all(|pair| pair[0].to < pair[1].from);
         if !apart || manifest.segments.iter().any(|meta| meta.from > meta.to) {
@@ -181,7 +167,7 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// What the snapshot's own file must be.
+    /// Returns the expected length and hash of the snapshot file.
     #[must_use]
     pub const fn file(&self) -> Measured {
         Measured { bytes: self.bytes, hash: self.hash }
@@ -189,16 +175,12 @@ impl Manifest {
 }
 
 impl ChunkRequest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
 
-    /// Reads it; `None` where it asks for more than a piece may be.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Decodes a request. Returns `Ok(None)` if its length exceeds the maximum chunk size.
     pub fn decode(bytes: &[u8]) -> Result<Option<Self>, TransferError> {
         let request: Self = decode(bytes)?;
         Ok(Some(request).filter(|request| request.length as usize <= TRANSFER_CHUNK_BYTES))
@@ -206,32 +188,24 @@ impl ChunkRequest {
 }
 
 impl BlockRequest {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
         decode(bytes)
     }
 }
 
 impl Block {
-    /// Its bytes. The checksum also covers the block's indexes, which decoding its records does not read.
+    /// Encodes the block with a checksum. This also protects the block's indexes, which decoding its records would not check.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encode(&(self.blocks, self.file_bytes, xxh3_64(&self.bytes), serde_bytes::Bytes::new(&self.bytes)))
     }
 
-    /// Reads it.
-    ///
-    /// # Errors
-    /// It cannot be read, or was damaged on its way.
+    /// Decodes a block and verifies its checksum.
     pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
         let (blocks, file_bytes, sum, bytes): (_, _, u64, serde_bytes::ByteBuf) = decode(bytes)?;
         if xxh3_64(&bytes) != sum {
@@ -242,7 +216,7 @@ impl Block {
 }
 
 impl Refusal {
-    /// Its bytes, no more than a fault may carry.
+    /// Encodes the refusal, truncating a long description so that it fits in a fault.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -253,7 +227,7 @@ impl Refusal {
         }
     }
 
-    /// Reads what another node encoded; what cannot be read is a failure.
+    /// Decodes a peer's refusal. An undecodable one becomes `Failed`.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         decode(bytes).unwrap_or_else(|error| Self::Failed(error.to_string()))
@@ -298,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn no_turned_bit_gives_another_block() {
+    fn no_bit_flip_decodes_to_a_different_block() {
         let block = Block { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
         assert_eq!(Block::decode(&block.encode()).unwrap(), block);
         for bit in 0..8 * block.encode().len() {
@@ -312,12 +286,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn a_manifest_reads_back(manifest in manifest()) {
+        fn a_manifest_round_trips(manifest in manifest()) {
             prop_assert_eq!(Manifest::decode(&manifest.encode()).unwrap(), manifest);
         }
 
         #[test]
-        fn a_request_reads_back(shard: u32, keep: bool, lease: u64, file in file(), offset: u64,
+        fn requests_round_trip(shard: u32, keep: bool, lease: u64, file in file(), offset: u64,
                                 length in 0..=TRANSFER_CHUNK_BYTES as u32) {
             let request = ChunkRequest { shard: ShardId(shard), lease, file, offset, length };
             prop_assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), Some(request));
@@ -326,13 +300,13 @@ mod tests {
         }
 
         #[test]
-        fn a_refusal_reads_back_or_is_cut_to_what_a_fault_carries(why in "[a-zü]{0,3000}", times in 1..20_usize) {
+        fn a_refusal_round_trips_or_is_truncated_to_fit_a_fault(why in "[a-zü]{0,3000}", times in 1..20_usize) {
             for refusal in [Refusal::NoSnapshot, Refusal::Gone, Refusal::Busy, Refusal::Failed(why.clone())] {
                 prop_assert_eq!(Refusal::decode(&refusal.encode()), refusal);
             }
             let long = Refusal::Failed(why.repeat(times)).encode();
             prop_assert!(long.len() <= FAULT_BYTES_MAX);
-            let Refusal::Failed(read) = Refusal::decode(&long) else { panic!("a failure") };
+            let Refusal::Failed(read) = Refusal::decode(&long) else { panic!("expected Refusal::Failed") };
             prop_assert!(why.repeat(times).starts_with(&read));
         }
 
@@ -344,7 +318,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_or_flipped_manifest_never_panics(manifest in manifest(), at: usize, flip in 1_u8.., cut: bool) {
+        fn a_truncated_or_corrupt_manifest_never_panics(manifest in manifest(), at: usize, flip in 1_u8.., cut: bool) {
             let mut bytes = manifest.encode().to_vec();
             let at = at % bytes.len();
             if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
@@ -353,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_that_are_described() {
+    fn the_encoding_matches_the_documented_format() {
         let request = ChunkRequest { shard: ShardId(3), lease: 9, file: File::Snapshot, offset: 4, length: 5 };
         assert_eq!(request.encode(), &b"\x01\x95\x03\x09\xa8Snapshot\x04\x05"[..]);
         let segment = File::Segment { from: Offset(1), to: Offset(2) };
@@ -366,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_a_piece_too_long_and_a_manifest_in_disorder_are_refused() {
+    fn a_wrong_version_an_oversized_chunk_and_an_invalid_manifest_are_rejected() {
         let error = ManifestRequest::decode(&[2, 0]).unwrap_err();
         assert!(matches!(error, TransferError::Version { found: Some(2) }), "{error}");
         let length = u32::try_from(TRANSFER_CHUNK_BYTES).unwrap() + 1;
@@ -390,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_manifest_fits_a_message() {
+    fn the_largest_manifest_fits_in_a_message() {
         let meta = |at: u64| SegmentMeta {
             from: Offset(u64::MAX - 1_000_000 + at),
             to: Offset(u64::MAX - 1_000_000 + at),

@@ -1,3 +1,5 @@
+//! Tests of receiving and installing a snapshot, including crashes.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -10,7 +12,7 @@ use crate::storage::segment::{Segment, SegmentWriter, remove_unregistered};
 
 const SHARD: ShardId = ShardId(3);
 
-/// Seals ten records from offset `at * 10` on. Their digest is the same whatever the bytes.
+/// Seals ten records starting at offset `at * 10`. Their digest does not depend on `bytes`.
 pub(crate) fn seal(disk: &LossyDisk, shard: ShardId, at: u64, bytes: &[u8]) -> SegmentMeta {
     let mut writer = SegmentWriter::create(disk, shard, Offset(at * 10)).unwrap();
     let summary = Summary {
@@ -26,7 +28,7 @@ pub(crate) fn seal(disk: &LossyDisk, shard: ShardId, at: u64, bytes: &[u8]) -> S
     writer.finish(u128::from(at) + 1).unwrap()
 }
 
-/// Writes a snapshot through `index` that names these segments.
+/// Writes a snapshot through `index` that references `segments`.
 pub(crate) fn write_snapshot(disk: &LossyDisk, shard: ShardId, index: u64, segments: &[SegmentMeta]) {
     let snapshot = ShardSnapshot {
         shard,
@@ -41,7 +43,7 @@ pub(crate) fn write_snapshot(disk: &LossyDisk, shard: ShardId, index: u64, segme
     snapshot::write(disk, &snapshot, b"conf").unwrap();
 }
 
-/// A disk with a snapshot through `index` that names so many segments, whose bytes depend on the flavour.
+/// Returns a disk with a snapshot through `index` and `segments` segments, whose bytes depend on `flavour`.
 fn state(seed: u64, index: u64, segments: u64, flavour: u8) -> LossyDisk {
     let disk = LossyDisk::new(seed);
     let bytes = vec![flavour; 2_000 + usize::from(flavour)];
@@ -56,7 +58,7 @@ fn bytes_of(disk: &LossyDisk, name: &str) -> Bytes {
     read_piece(disk, &path, 0, len).unwrap().unwrap()
 }
 
-/// Copies what the source tells of into files that are not finished, those that are `here` left out.
+/// Transfers the source's newest snapshot into `.part` files, skipping the segments in `here` and `own`.
 fn copy(
     from: &LossyDisk,
     to: &LossyDisk,
@@ -79,7 +81,7 @@ fn copy(
     Ok(Incoming { shard: SHARD, position, segments, copied, own: own.to_vec() })
 }
 
-/// The newest snapshot, whole, with every segment that it names.
+/// Verifies the newest snapshot and all its segments, and returns its index.
 fn readable(disk: &LossyDisk) -> Option<Index> {
     let latest = snapshot::latest(disk, SHARD).unwrap();
     assert!(latest.damaged.is_empty(), "{:?}", latest.damaged);
@@ -91,11 +93,11 @@ fn readable(disk: &LossyDisk) -> Option<Index> {
 }
 
 #[test]
-fn a_copy_is_byte_for_byte_what_the_source_has() {
+fn an_installed_snapshot_is_identical_to_the_source() {
     let (source, target) = (state(1, 40, 3, 1), LossyDisk::new(2));
     assert_eq!(newest(&target, SHARD).unwrap(), None);
     let incoming = copy(&source, &target, &[], &[]).unwrap();
-    assert_eq!(readable(&target), None, "nothing has its name yet");
+    assert_eq!(readable(&target), None, "nothing is installed yet");
     let arrived = Arrived { position: incoming.position, conf: Bytes::from_static(b"conf") };
     assert_eq!(install(&target, &incoming).unwrap(), Installation::Done(arrived));
     target.crash();
@@ -107,7 +109,7 @@ fn a_copy_is_byte_for_byte_what_the_source_has() {
 }
 
 #[test]
-fn a_copy_that_lacks_a_file_or_holds_another_snapshot_changes_nothing() {
+fn an_incomplete_or_mismatched_transfer_changes_nothing() {
     let (source, target) = (state(1, 40, 3, 1), state(2, 30, 2, 1));
     let incoming = copy(&source, &target, &[], &[]).unwrap();
     let before = survey(&target, SHARD).unwrap();
@@ -129,7 +131,7 @@ fn a_copy_that_lacks_a_file_or_holds_another_snapshot_changes_nothing() {
 }
 
 #[test]
-fn an_own_segment_of_other_bytes_stays_and_is_named() {
+fn a_local_segment_with_a_different_encoding_is_kept_and_referenced() {
     let (source, target) = (state(1, 40, 3, 1), state(2, 30, 2, 7));
     let own = survey(&target, SHARD).unwrap().own;
     let incoming = copy(&source, &target, &[], &own).unwrap();
@@ -142,14 +144,14 @@ fn an_own_segment_of_other_bytes_stays_and_is_named() {
     assert_eq!((stored.snapshot.keys.len(), stored.conf), (1, Bytes::from_static(b"conf")));
 }
 
-/// What a replica does that begins with the copied state and then writes a snapshot.
+/// Performs the cleanup of a replica that starts from the installed state and then writes a snapshot.
 fn clean(disk: &dyn Disk, segments: &[SegmentMeta]) -> Result<(), Box<dyn std::error::Error>> {
     snapshot::remove_older(disk, SHARD, Index(40))?;
     Ok(remove_unregistered(disk, SHARD, segments)?)
 }
 
 #[test]
-fn what_a_copy_made_useless_goes_and_the_new_state_stays() {
+fn cleanup_after_an_install_removes_only_obsolete_files() {
     let (source, target) = (state(1, 40, 3, 1), state(2, 30, 2, 1));
     let stray = seal(&target, SHARD, 8, b"stray");
     let here = newest(&source, SHARD).unwrap().unwrap().segments[..2].to_vec();
@@ -165,7 +167,7 @@ fn what_a_copy_made_useless_goes_and_the_new_state_stays() {
 }
 
 #[test]
-fn a_piece_is_written_where_it_belongs_or_not_at_all() {
+fn a_chunk_is_written_at_its_offset_and_never_after_a_gap() {
     let disk = LossyDisk::new(1);
     append(&disk, SHARD, "f", 6, 0, b"abcdef").unwrap();
     append(&disk, SHARD, "f", 6, 3, b"xy").unwrap();
@@ -184,7 +186,7 @@ fn a_piece_is_written_where_it_belongs_or_not_at_all() {
 }
 
 #[test]
-fn a_copy_that_cannot_be_synced_is_forgotten() {
+fn a_part_file_is_deleted_if_its_sync_fails() {
     let disk = LossyDisk::new(1);
     append(&disk, SHARD, "f", 6, 0, b"abcdef").unwrap();
     disk.fail_sync_after(0);
@@ -193,7 +195,7 @@ fn a_copy_that_cannot_be_synced_is_forgotten() {
 }
 
 #[test]
-fn a_source_knows_whether_its_files_are_still_there() {
+fn a_source_detects_missing_files() {
     let disk = state(1, 40, 3, 1);
     let newest = newest(&disk, SHARD).unwrap().unwrap();
     assert!(is_there(&disk, SHARD, Index(40), &newest.segments).unwrap());
@@ -222,10 +224,10 @@ proptest! {
         let found = readable(&target);
         match installed {
             Ok(Installation::Done(_)) => prop_assert_eq!(found, Some(Index(40))),
-            Ok(Installation::Lacking(_) | Installation::Unfit(_)) => prop_assert!(false, "nothing was amiss"),
+            Ok(Installation::Lacking(_) | Installation::Unfit(_)) => prop_assert!(false, "the transfer was complete and valid"),
             Err(_) => prop_assert!(matches!(found, Some(Index(30 | 40)))),
         }
-        // What the crash left is no obstacle to the next attempt.
+        // Leftovers of the crash must not block the next attempt.
         let incoming = copy(&source, &target, &here, &own).unwrap();
         prop_assert!(matches!(install(&target, &incoming).unwrap(), Installation::Done(_)));
         let named = snapshot::read(&target, SHARD, Index(40)).unwrap().snapshot.segments;

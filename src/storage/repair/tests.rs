@@ -1,3 +1,5 @@
+//! Tests of scrubbing and repairing segments and snapshots, including crashes.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -12,7 +14,7 @@ fn content(at: u64, flavour: u8) -> Vec<u8> {
     vec![flavour; 1_500 + 10 * usize::from(flavour) + usize::try_from(at).unwrap()]
 }
 
-/// A replica with a snapshot that names three segments, whose bytes depend on the flavour.
+/// Returns a replica with a snapshot of three segments, whose bytes depend on `flavour`.
 fn replica(seed: u64, flavour: u8) -> (LossyDisk, Vec<SegmentMeta>) {
     let disk = LossyDisk::new(seed);
     let segments: Vec<SegmentMeta> = (0..3).map(|at| seal(&disk, SHARD, at, &content(at, flavour))).collect();
@@ -24,7 +26,7 @@ fn path_of(meta: &SegmentMeta) -> String {
     format!("{}/{}", folder(SHARD), meta.name())
 }
 
-/// Copies a file of another replica beside the one it shall replace.
+/// Fetches a file from another replica and stores it as a replacement.
 fn bring(from: &LossyDisk, to: &LossyDisk, name: &str) -> Result<Measured, SnapshotError> {
     let path = format!("{}/{name}", folder(SHARD));
     let len = usize::try_from(from.file_bytes(&path).unwrap()).unwrap();
@@ -35,10 +37,10 @@ fn bring(from: &LossyDisk, to: &LossyDisk, name: &str) -> Result<Measured, Snaps
     Ok(copy::measure(from, SHARD, name).unwrap().unwrap())
 }
 
-/// What a repair does with one segment, with a peer that has everything.
+/// Repairs one segment from a peer whose files are intact.
 fn mend(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), RepairError> {
     match assess(disk, SHARD, (theirs.from, theirs.to))? {
-        Assessment::Unnamed => panic!("the snapshot names it"),
+        Assessment::Unnamed => panic!("the snapshot references the segment"),
         Assessment::Whole(_) => Ok(()),
         Assessment::Other(segment) => name_as_it_is(disk, SHARD, segment.meta()),
         Assessment::Damaged(..) => {
@@ -51,7 +53,7 @@ fn mend(disk: &LossyDisk, peer: &LossyDisk, theirs: &SegmentMeta) -> Result<(), 
     }
 }
 
-/// Whether a file read through in pieces is whole.
+/// Scrubs a segment in chunks of `piece` bytes.
 fn read_through(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<(), Damage> {
     let mut read = read(disk, SHARD, meta).unwrap();
     loop {
@@ -63,7 +65,7 @@ fn read_through(disk: &LossyDisk, meta: &SegmentMeta, piece: usize) -> Result<()
     }
 }
 
-/// Every segment that the snapshot names, whole, and what is in its block.
+/// Verifies every segment of the snapshot and returns the content of its block.
 fn contents(disk: &LossyDisk) -> Vec<bytes::Bytes> {
     let latest = snapshot::latest(disk, SHARD).unwrap();
     assert!(latest.damaged.is_empty());
@@ -109,7 +111,7 @@ fn inflict(disk: &LossyDisk, path: &str, harm: &Harm) {
 }
 
 #[test]
-fn what_is_whole_is_left_alone() {
+fn intact_files_are_not_modified() {
     let (disk, segments) = replica(1, 1);
     let before = disk.operations();
     for meta in &segments {
@@ -123,28 +125,28 @@ fn what_is_whole_is_left_alone() {
 }
 
 #[test]
-fn damage_is_told_with_its_file_and_place() {
+fn damage_is_reported_with_its_file_and_position() {
     let (disk, segments) = replica(1, 1);
     assert!(disk.flip_bit(&path_of(&segments[1]), 800, 3));
     let damage = read_through(&disk, &segments[1], 100).unwrap_err();
-    assert_eq!((damage.file, damage.at), (path_of(&segments[1]), Some(16)), "the block begins behind the head");
+    assert_eq!((damage.file, damage.at), (path_of(&segments[1]), Some(16)), "the block starts after the header");
 }
 
 #[test]
-fn a_segment_of_other_bytes_proves_itself_and_only_the_snapshot_is_written() {
+fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten() {
     let ((disk, ours), (_, theirs)) = (replica(1, 1), replica(2, 2));
     let other = seal(&disk, SHARD, 1, &content(1, 2));
     assert_eq!(other, theirs[1]);
-    let Opened::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("it is whole") };
+    let Opened::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("the segment is intact") };
     assert_eq!(segment.meta(), &theirs[1]);
-    let Assessment::Other(segment) = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else { panic!("other") };
+    let Assessment::Other(segment) = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else { panic!("the segment is only encoded differently") };
     name_as_it_is(&disk, SHARD, segment.meta()).unwrap();
     disk.crash();
     assert_eq!(contents(&disk), [content(0, 1), content(1, 2), content(2, 1)]);
 }
 
 #[test]
-fn a_copy_that_is_not_what_is_missing_is_not_installed() {
+fn a_mismatched_replacement_is_not_installed() {
     let ((disk, ours), (peer, theirs)) = (replica(1, 1), replica(2, 2));
     inflict(&disk, &path_of(&ours[1]), &Harm::Gone);
     let mut strange = theirs[1];
@@ -166,7 +168,7 @@ fn a_copy_that_is_not_what_is_missing_is_not_installed() {
 }
 
 #[test]
-fn what_two_replicas_have_merged_otherwise_is_replaced_by_the_files_of_the_other() {
+fn segments_that_a_peer_compacted_differently_are_replaced_by_its_files() {
     let ((fine, segments), (coarse, _)) = (replica(1, 1), replica(2, 1));
     let mut writer = SegmentWriter::create(&coarse, SHARD, segments[0].from).unwrap();
     for meta in &segments {
@@ -183,7 +185,7 @@ fn what_two_replicas_have_merged_otherwise_is_replaced_by_the_files_of_the_other
         for meta in &theirs {
             bring(peer, disk, &meta.name()).unwrap();
         }
-        let Mended::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else { panic!("it fits") };
+        let Mended::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else { panic!("the replacement matches") };
         assert!(found.iter().map(|segment| *segment.meta()).eq(theirs.iter().copied()));
         disk.crash();
         assert_eq!(files(disk, SHARD).unwrap().segments, theirs);
@@ -197,20 +199,20 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn harm_is_found_by_reading_through_and_told_at_a_start(harm in harm(), piece in 1..3_000_usize) {
+    fn damage_is_found_by_a_scrub_and_never_served_after_startup(harm in harm(), piece in 1..3_000_usize) {
         let (disk, segments) = replica(1, 1);
         inflict(&disk, &path_of(&segments[2]), &harm);
         prop_assert!(read_through(&disk, &segments[2], piece).is_err());
         let assessment = assess(&disk, SHARD, (segments[2].from, segments[2].to)).unwrap();
         prop_assert!(matches!(assessment, Assessment::Damaged(meta, _) if meta == segments[2]));
-        // What opens gives the right bytes or none.
+        // A segment that opens returns the right bytes or an error.
         if let Opened::Readable(segment) = open(&disk, SHARD, &segments[2]).unwrap() {
             prop_assert!(segment.read(0).map_or(true, |bytes| bytes == content(2, 1)));
         }
     }
 
     #[test]
-    fn a_crash_while_a_segment_is_replaced_loses_nothing_and_is_mended(
+    fn a_crash_during_segment_repair_loses_nothing_and_the_repair_can_be_repeated(
         seed in any::<u64>(),
         after in 0_u64..80,
         harm in harm(),
@@ -229,7 +231,7 @@ proptest! {
             prop_assert!(named[1] == ours[1] || named[1] == theirs[1]);
             let found = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap();
             prop_assert!(mended.is_err() || matches!(found, Assessment::Whole(_)));
-            // A replica that starts here reads the records or says that it cannot.
+            // A replica that starts from this state reads the right records or gets an error.
             if let Opened::Readable(segment) = open(&disk, SHARD, &named[1]).unwrap() {
                 let good = [content(1, 1), content(1, flavour)];
                 prop_assert!(segment.read(0).map_or(true, |bytes| good.contains(&bytes.to_vec())));
@@ -242,7 +244,7 @@ proptest! {
     }
 
     #[test]
-    fn a_crash_while_a_snapshot_is_replaced_leaves_the_damaged_one_or_a_whole_one(
+    fn a_crash_during_snapshot_repair_leaves_the_damaged_or_the_repaired_snapshot(
         seed in any::<u64>(),
         after in 0_u64..60,
         flavour in 1..3_u8,

@@ -1,4 +1,4 @@
-//! The index of a segment: which streams it has, and where its blocks lie and what they span.
+//! The index of a segment: its streams, and the position and summary of each block.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,9 @@ use super::HEAD;
 use crate::limits::{BLOCK_INFLATED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
 use crate::record::{Stream, Summary};
 
-/// What the index says of one block.
+/// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockEntry {
-    /// What it spans.
     pub summary: Summary,
     pub(super) position: u64,
     pub(super) len: u32,
@@ -20,7 +19,7 @@ pub struct BlockEntry {
 }
 
 impl BlockEntry {
-    /// Its bytes on the disk.
+    /// Returns the block's size on disk.
     pub fn bytes(&self) -> u32 {
         self.len
     }
@@ -59,11 +58,11 @@ pub(super) fn encode_index(streams: &BTreeMap<Stream, u32>, blocks: &[BlockEntry
             index.extend_from_slice(&id.to_le_bytes());
         }
     }
-    assert!(index.len() <= SEGMENT_INDEX_BYTES_MAX, "an index of {} bytes", index.len());
+    assert!(index.len() <= SEGMENT_INDEX_BYTES_MAX, "the segment index is too large: {} bytes", index.len());
     index
 }
 
-/// The streams and blocks of an index that lies at `end`, where the blocks end.
+/// Decodes an index into streams and blocks. `end` is the index's position in the file, where the last block must end.
 pub(super) fn decode_index(index: &[u8], end: u64) -> Option<(Vec<Stream>, Vec<BlockEntry>)> {
     let mut rest = index;
     let mut streams = Vec::new();
@@ -110,7 +109,7 @@ fn take_u64(rest: &mut &[u8]) -> Option<u64> {
 }
 
 pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("within the foot")
+    bytes[at..at + N].try_into().expect("the field is within the footer")
 }
 
 fn count(len: usize) -> [u8; 4] {

@@ -1,4 +1,4 @@
-//! Writes a segment: block after block, then the index, then its name.
+//! Writes a segment: the blocks, then the index, and finally renames the file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,7 +28,7 @@ pub struct SegmentWriter<'a> {
     blocks: Vec<BlockEntry>,
 }
 
-/// The running hash of the file; it has no `Debug` of its own.
+/// Wraps the running hash of the file, which does not implement `Debug`.
 #[derive(Default)]
 struct Xxh3Debug(Xxh3);
 
@@ -39,10 +39,10 @@ impl fmt::Debug for Xxh3Debug {
 }
 
 impl<'a> SegmentWriter<'a> {
-    /// Starts the segment whose first record has the offset `from`. One that was left unfinished is dropped.
+    /// Starts a segment whose first record has offset `from`. Deletes any unfinished segment with the same start.
     pub fn create(disk: &'a dyn Disk, shard: ShardId, from: Offset) -> Result<Self, SegmentError> {
         let folder = folder(shard);
-        disk.make_folder(&folder).map_err(failed("make", &folder))?;
+        disk.make_folder(&folder).map_err(failed("create", &folder))?;
         let temporary = unfinished(shard, from);
         remove_if_there(disk, &temporary).map_err(failed("remove", &temporary))?;
         let file = disk.open(&temporary, OpenMode::CreateNew).map_err(failed("create", &temporary))?;
@@ -68,12 +68,12 @@ impl<'a> SegmentWriter<'a> {
         Ok(())
     }
 
-    /// Appends a block and what it spans.
+    /// Appends a block with its summary and streams.
     ///
     /// # Panics
-    /// Where the block is larger than a block may be.
+    /// Panics if the block exceeds the maximum block size.
     pub fn push(&mut self, block: &[u8], summary: Summary, streams: &[Stream]) -> Result<(), SegmentError> {
-        assert!(block.len() <= BLOCK_INFLATED_BYTES_MAX, "a block of {} bytes", block.len());
+        assert!(block.len() <= BLOCK_INFLATED_BYTES_MAX, "the block is too large: {} bytes", block.len());
         let position = self.position;
         self.append(block)?;
         let mut ids: Vec<u32> = streams
@@ -100,10 +100,10 @@ impl<'a> SegmentWriter<'a> {
         self.file.sync().map_err(failed("sync", &self.temporary))
     }
 
-    /// Writes the index and makes the file durable under its name. `digest` is that of the records in the blocks.
+    /// Writes the index and makes the file durable under its final name. `digest` is the digest of all records in the blocks.
     ///
     /// # Panics
-    /// Where no block was pushed.
+    /// Panics if no block was pushed.
     pub fn finish(mut self, digest: u128) -> Result<SegmentMeta, SegmentError> {
         let summaries = || self.blocks.iter().map(|block| block.summary);
         let mut meta = SegmentMeta {

@@ -1,10 +1,8 @@
-//! The files of the log's folder: segments, spares that wait for their next use, and the reserve for a full disk.
-//! This file does not know records.
+//! Manages the files in the WAL directory: files in use, spares, and the reserve for a full disk. This module does not know about records.
 //!
-//! `wal/NNNNNNNN.seg` is a segment or a spare; which one, its header and the log's chain of headers say.
-//! `wal/reserve-1` and `wal/reserve-2` are small spares. One is for records that may not fail on a full disk. The other
-//! is left to recovery, which always needs a file to carry the tail over into, and frees one by doing so. `wal/new` is
-//! a file in the making: every other file has its full size and a durable header.
+//! `wal/NNNNNNNN.seg` is either in use or a spare, as determined by the chain of headers. `wal/reserve-1` and `wal/reserve-2` are small
+//! spares. One is for records that must not fail on a full disk. The other is kept for recovery, which always needs a file to rewrite the
+//! tail into, and frees one by doing so. `wal/new` is a file under construction. Every other file has its full size and a durable header.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,17 +18,17 @@ pub(super) const FOLDER: &str = "wal";
 const NEW: &str = "wal/new";
 const RESERVES: [&str; 2] = ["wal/reserve-1", "wal/reserve-2"];
 
-/// One file, whatever its use.
+/// An open, preallocated file: in use, spare or reserve.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) capacity: u64,
-    /// It was of the reserve, or is.
+    /// Whether the file belongs to the reserve or was taken from it.
     pub(super) reserved: bool,
 }
 
-/// The folder's spare files and its reserve.
+/// The spare files and the reserve.
 #[derive(Debug)]
 pub(super) struct Files {
     disk: Arc<dyn Disk>,
@@ -41,13 +39,13 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Opens the folder and every segment file in it, with its header.
+    /// Opens the directory and every `.seg` file in it, and reads their headers.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: WalOptions,
     ) -> Result<(Self, Vec<(SegmentFile, Header)>), StorageError> {
-        disk.make_folder(FOLDER).map_err(io_error("make", FOLDER))?;
-        // What is listed next may be renamings of a killed process that are not durable yet.
+        disk.make_folder(FOLDER).map_err(io_error("create", FOLDER))?;
+        // A killed process may have left renames that are not durable yet.
         disk.sync_folder(FOLDER).map_err(io_error("sync", FOLDER))?;
         let mut found = Vec::new();
         let mut next = 1;
@@ -68,14 +66,14 @@ impl Files {
         Ok((files, found))
     }
 
-    /// A part of the reserve as an earlier process left it; one that is not as it should be is removed.
+    /// Opens an existing reserve file. Deletes it if its size or header is wrong.
     fn open_reserve(&self, name: &str) -> Result<Option<SegmentFile>, StorageError> {
         let file = match self.disk.open(name, OpenMode::ReadWrite) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_error("open", name)(error)),
         };
-        let capacity = file.len().map_err(io_error("measure", name))?;
+        let capacity = file.len().map_err(io_error("get the size of", name))?;
         let mut sector = [0; RECORDS_AT as usize];
         let whole = capacity == self.options.reserve_bytes
             && file.read_at(0, &mut sector).is_ok()
@@ -87,12 +85,12 @@ impl Files {
         Ok(None)
     }
 
-    /// Capacities of the files that `take` would hand out, in order.
+    /// Returns the capacities of the spares, in the order in which `take` returns them.
     pub(super) fn capacities(&self) -> impl Iterator<Item = u64> {
         self.spares.iter().map(|spare| spare.capacity)
     }
 
-    /// Nothing of the reserve is in use.
+    /// Returns whether both reserve files are available.
     pub(super) fn reserve_is_whole(&self) -> bool {
         self.reserves.len() == RESERVES.len()
     }
@@ -101,8 +99,8 @@ impl Files {
         self.spares.pop_front()
     }
 
-    /// Hands out a file that holds so many bytes of records, to recovery: a spare, a new one, or the last of the reserve.
-    /// `None`: the disk is full.
+    /// Returns a file for recovery that can hold `bytes` bytes of records: a spare, a new file, or a reserve file, even the last one.
+    /// Returns `None` if the disk is full.
     pub(super) fn take_room(&mut self, bytes: u64) -> Result<Option<SegmentFile>, StorageError> {
         if RECORDS_AT + bytes <= self.options.segment_bytes && (!self.spares.is_empty() || self.add_spare()?) {
             return Ok(self.take());
@@ -110,8 +108,8 @@ impl Files {
         self.take_reserve(bytes, 0)
     }
 
-    /// Hands out a part of the reserve under a segment's name, durably, if it holds so many bytes of records and so many
-    /// parts are left.
+    /// Durably renames a reserve file to a `.seg` name and returns it, if it can hold `bytes` bytes of records and at least `left` reserve
+    /// files remain afterwards.
     pub(super) fn take_reserve(&mut self, bytes: u64, left: usize) -> Result<Option<SegmentFile>, StorageError> {
         if self.reserves.len() <= left || RECORDS_AT + bytes > self.options.reserve_bytes {
             return Ok(None);
@@ -122,7 +120,7 @@ impl Files {
         Ok(Some(file))
     }
 
-    /// Makes one more spare. `false`: the disk is full.
+    /// Creates a spare. Returns `false` if the disk is full.
     pub(super) fn add_spare(&mut self) -> Result<bool, StorageError> {
         let name = self.next_name();
         let Some(file) = self.create(&name, self.options.segment_bytes)? else { return Ok(false) };
@@ -130,7 +128,7 @@ impl Files {
         Ok(true)
     }
 
-    /// Makes what is missing of the reserve. `false`: the disk is full.
+    /// Creates any missing reserve files. Returns `false` if the disk is full.
     pub(super) fn restore_reserve(&mut self) -> Result<bool, StorageError> {
         while let Some(name) = self.reserve_name() {
             let capacity = self.options.reserve_bytes;
@@ -140,12 +138,12 @@ impl Files {
         Ok(true)
     }
 
-    /// A name of the reserve that no file has.
+    /// Returns the name of a missing reserve file.
     fn reserve_name(&self) -> Option<&'static str> {
         RESERVES.into_iter().find(|name| self.reserves.iter().all(|reserve| reserve.name != *name))
     }
 
-    /// Takes back a file that the log needs no more: as a spare, into the reserve, or to remove it.
+    /// Takes back a file that is no longer needed. It becomes a spare or a reserve file, or is deleted.
     pub(super) fn give_back(&mut self, mut file: SegmentFile) -> Result<(), StorageError> {
         if file.capacity == self.options.segment_bytes && self.spares.len() < limits::WAL_SPARE_SEGMENTS_MAX {
             file.reserved = false;
@@ -176,7 +174,7 @@ impl Files {
         self.sync_folder()
     }
 
-    /// A file with real blocks and an empty header, durable before it has its name. `None`: the disk is full.
+    /// Creates a preallocated file with an empty header, synced before it gets its name. Returns `None` if the disk is full.
     fn create(&self, name: &str, capacity: u64) -> Result<Option<Arc<dyn DiskFile>>, StorageError> {
         let made = self.disk.open(NEW, OpenMode::CreateNew).and_then(|file| {
             file.allocate(capacity)?;
@@ -193,19 +191,19 @@ impl Files {
                 remove_if_there(&*self.disk, NEW).map_err(io_error("remove", NEW))?;
                 Ok(None)
             }
-            Err(error) => Err(io_error("make", NEW)(error)),
+            Err(error) => Err(io_error("create", NEW)(error)),
         }
     }
 }
 
-/// The newest generation in the folder, 0 where nothing was logged. `None`: it holds no file of a log; it was emptied, or the file
-/// system that it is on is not mounted.
+/// Returns the newest generation in the directory, or 0 if nothing was ever written. Returns `None` if there are no WAL files, because the
+/// directory was emptied or its file system is not mounted.
 pub(super) fn newest(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
     let mut newest = None;
     for name in disk.list(FOLDER).map_err(io_error("list", FOLDER))? {
         let path = format!("{FOLDER}/{name}");
         if name.ends_with(".seg") {
-            // One that is damaged may be the newest; opening the log says so.
+            // A damaged file could be the newest. Opening the WAL reports the damage.
             let generation = open_segment(disk, path).map_or(u64::MAX, |(_, header)| header.generation);
             newest = newest.max(Some(generation));
         } else if RESERVES.contains(&path.as_str()) {
@@ -217,7 +215,7 @@ pub(super) fn newest(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
 
 fn open_segment(disk: &dyn Disk, name: String) -> Result<(SegmentFile, Header), StorageError> {
     let file = disk.open(&name, OpenMode::ReadWrite).map_err(io_error("open", &name))?;
-    let capacity = file.len().map_err(io_error("measure", &name))?;
+    let capacity = file.len().map_err(io_error("get the size of", &name))?;
     let mut sector = [0; RECORDS_AT as usize];
     if capacity >= RECORDS_AT {
         file.read_at(0, &mut sector).map_err(io_error("read", &name))?;
@@ -226,7 +224,7 @@ fn open_segment(disk: &dyn Disk, name: String) -> Result<(SegmentFile, Header), 
         Ok(header) => Ok((SegmentFile { name, file, capacity, reserved: false }, header)),
         Err(NoHeader::Version(found)) => Err(StorageError::Version { file: name, found, read: VERSIONS.1 }),
         Err(NoHeader::Damaged) => {
-            let why = "its header does not fit its checksum";
+            let why = "its header does not match its checksum";
             Err(StorageError::Damaged { file: name, offset: 0, durable: RECORDS_AT, why })
         }
     }

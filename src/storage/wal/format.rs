@@ -1,42 +1,41 @@
-//! The bytes of the log. This file does not know files, only their content. All numbers are little-endian.
+//! The on-disk format of the WAL. This module only encodes and decodes bytes. All numbers are little-endian.
 //!
-//! A segment file is one header sector of 512 bytes, then records without gaps:
+//! A WAL file is a 512-byte header sector followed by contiguous records. The header:
 //!
 //! ```text
 //! at  size
 //!  0   8   "MPONDWAL"
-//!  8   4   version: 2, or 3 where an entry may hold what builds that know no 3 would misread. Of version 1 were logs whose
-//!          entries hold blocks that are not read any more
+//!  8   4   version: 2, or 3 if an entry may contain data that builds without version 3 would misread. Version 1 had
+//!          entries with a block format that is no longer supported
 //! 12   4   zero
-//! 16   8   generation: unique to one use of one file, rising through the log; 0 in a file that was never used
-//! 24   8   salt: drawn for this use of the file
-//! 32   8   first: the oldest generation that the log needed when this was written
-//! 40   8   previous: the generation that this one follows; 0 where there is none
-//! 48   8   previous end: where the records of the previous end. They were durable when this was written
-//! 56   8   durable: this file's own records were durable up to here when this was written
+//! 16   8   generation: unique to one use of one file and increasing along the WAL; 0 in a file that was never used
+//! 24   8   salt: random for each use of the file
+//! 32   8   first: the oldest generation that was needed when this header was written
+//! 40   8   previous: the generation of the preceding file, or 0 if there is none
+//! 48   8   previous end: the end of the preceding file's records, which were durable when this header was written
+//! 56   8   durable: this file's own records were durable up to this offset when this header was written
 //! 64   4   crc32c of bytes 0 to 64
 //! ```
 //!
-//! The header is written within one sector, so that a crash leaves either the old one or the new one; any other is
-//! damage. A record:
+//! The header fits in one sector, so a crash leaves either the old or the new one. Anything else is corruption. A record:
 //!
 //! ```text
-//!  0   4   checksum: crc32c of all that follows, continued from the checksum of the record before it. The first
-//!          continues from the crc32c of salt and generation
+//!  0   4   checksum: crc32c of the rest of the record, chained from the previous record's checksum. The first record
+//!          is chained from the crc32c of salt and generation
 //!  4   4   length of the payload
-//!  8   8   generation of the segment
+//!  8   8   generation of the file
 //! 16   8   index
 //! 24   8   term
 //! 32   8   replica
 //! 40   4   shard
 //! 44   1   kind
-//! 45   1   kind of entry, else 0
+//! 45   1   kind of entry, or 0
 //! 46   2   zero
 //! 48   -   payload
 //!
 //! kind             index            term                payload
 //! 1 mark           durable offset   durable generation  "MPONDMRK", first (8), crc32c (4)
-//! 2 entry          its index        its term            as it was proposed
+//! 2 entry          its index        its term            as proposed
 //! 3 hard state     commit           term                vote (8), 0 for none
 //! 4 truncate       first removed    0                   -
 //! 5 trim           last trimmed     its term            -
@@ -44,13 +43,13 @@
 //! 7 forget         0                0                   -
 //! ```
 //!
-//! Each group that is written at once begins with a mark. It names the position that was durable before the group,
-//! and the oldest generation still needed. Its own crc32c covers salt, generation, the mark's offset in the file and
-//! the three numbers it names, so that a mark can be found and believed behind a record whose chain is broken.
+//! Each group commit starts with a mark, which records the position that was durable before the group and the oldest generation still
+//! needed. The mark's own crc32c covers the salt, the generation, the mark's offset in the file and its three numbers. So a mark can be
+//! found and verified even after a record that breaks the checksum chain.
 //!
-//! An entry record says that the log holds this entry; it removes nothing. Entries are removed by truncate (from an
-//! index on), trim (through an index), install (all) and forget (the whole log of the replica). So an entry can be
-//! written again, further on, before the segment that held it is recycled.
+//! An entry record only adds an entry and never removes any. Entries are removed by truncate (from an index onwards), trim (through an
+//! index), install (all entries) and forget (the replica's whole Raft log). So an entry can be rewritten later in the WAL before the file
+//! that held it is recycled.
 
 use std::ops::Range;
 
@@ -59,40 +58,40 @@ use crc32c::{crc32c, crc32c_append};
 use crate::entry::{EntryKind, HardState, Position};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 
-/// Where records start: behind the header's sector.
+/// The offset of the first record, after the header sector.
 pub(super) const RECORDS_AT: u64 = 512;
-/// A record without its payload.
+/// The size of a record without its payload.
 pub(super) const RECORD_BYTES: usize = 48;
-/// A mark, whole.
+/// The total size of a mark.
 pub(super) const MARK_BYTES: u64 = (RECORD_BYTES + MARK_PAYLOAD_BYTES) as u64;
-/// What a mark's payload begins with.
+/// The prefix of a mark's payload.
 pub(super) const MARK_MAGIC: &[u8; 8] = b"MPONDMRK";
 
 const MARK_PAYLOAD_BYTES: usize = 20;
 const HEADER_MAGIC: &[u8; 8] = b"MPONDWAL";
-/// The oldest version that is read, and still written where nothing needs more; and the newest.
+/// The oldest and newest supported format versions. The oldest is still written unless an entry requires a newer one.
 pub(super) const VERSIONS: (u32, u32) = (2, 3);
 const HEADER_COVERED: usize = 64;
 
-/// A place in the log.
+/// A position in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WalPosition {
     pub(super) generation: u64,
     pub(super) offset: u64,
 }
 
-/// Why bytes are no header.
+/// The reason that a header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoHeader {
     Damaged,
-    /// They are one, of another version.
+    /// The header is valid but has an unsupported version.
     Version(u32),
 }
 
-/// The head of a segment file.
+/// The header of a WAL file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
-    /// 0 stands for the oldest.
+    /// 0 is encoded as the oldest supported version.
     pub(super) version: u32,
     pub(super) generation: u64,
     pub(super) salt: u64,
@@ -139,21 +138,21 @@ impl Header {
         })
     }
 
-    /// What the checksum of the first record continues from.
+    /// Returns the initial value of the checksum chain.
     pub(super) fn chain(&self) -> u32 {
         continued(crc32c_append(crc32c(&self.salt.to_le_bytes()), &self.generation.to_le_bytes()))
     }
 }
 
-/// What the record behind one with this checksum continues.
+/// Returns the chain value for the record that follows one with this checksum.
 pub(super) fn continued(checksum: u32) -> u32 {
     if mutant!(GenerationIgnored) { 0 } else { checksum }
 }
 
-/// Whose log a record belongs to.
+/// The replica that a record belongs to.
 pub(super) type Owner = (ShardId, ReplicaId);
 
-/// What a record says. The payload of an entry stays outside.
+/// A decoded record, without an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Item {
     Mark { durable: WalPosition, first: u64 },
@@ -166,7 +165,7 @@ pub(super) enum Item {
 }
 
 impl Item {
-    /// Bytes of the payload that are not an entry's.
+    /// Returns the size of the fixed payload, which is zero for an entry.
     pub(super) fn inline_bytes(&self) -> usize {
         match self {
             Self::Mark { .. } => MARK_PAYLOAD_BYTES,
@@ -200,7 +199,7 @@ impl Item {
     }
 }
 
-/// Where a record goes and what it continues.
+/// A record's position, with the salt and chain value needed to encode it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) place: WalPosition,
@@ -208,11 +207,11 @@ pub(super) struct Slot {
     pub(super) chain: u32,
 }
 
-/// Appends a record's head and its inline payload; an entry's payload is covered by the checksum and written by the
-/// caller right behind. Returns what the next record continues: the checksum.
+/// Appends a record's header and fixed payload to `into`. An entry's `payload` is included in the checksum, but the caller must write it
+/// directly afterwards. Returns the chain value for the next record.
 pub(super) fn encode(into: &mut Vec<u8>, slot: Slot, owner: Owner, item: &Item, payload: &[u8]) -> u32 {
     let inline = item.inline_bytes();
-    let length = u32::try_from(inline + payload.len()).expect("a record fits a segment, which is below 4 GiB");
+    let length = u32::try_from(inline + payload.len()).expect("a record fits in a WAL file, which is smaller than 4 GiB");
     let start = into.len();
     let (index, term) = item.numbers();
     let (kind, entry_kind) = item.code();
@@ -243,7 +242,7 @@ pub(super) fn encode(into: &mut Vec<u8>, slot: Slot, owner: Owner, item: &Item, 
     continued(checksum)
 }
 
-/// A record's fixed part before it is believed.
+/// The first fields of a record, not yet verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) checksum: u32,
@@ -252,13 +251,13 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// `None` where there are too few bytes.
+    /// Returns `None` if `bytes` is too short.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         Some(Self { checksum: u32_at(bytes, 0)?, length: u32_at(bytes, 4)?, generation: u64_at(bytes, 8)? })
     }
 }
 
-/// Reads a whole record that continues `chain`; `None` where it does not, or where it is no record.
+/// Decodes a complete record. Returns `None` if its checksum does not continue `chain` or it is malformed.
 pub(super) fn decode(record: &[u8], chain: u32) -> Option<(Owner, Item)> {
     let head = Head::decode(record)?;
     let whole =
@@ -287,7 +286,8 @@ pub(super) fn decode(record: &[u8], chain: u32) -> Option<(Owner, Item)> {
     sized.then_some((owner, item))
 }
 
-/// The durable place that a mark names, believed by its own checksum alone. `record` starts where a mark may start.
+/// Decodes a mark using only its own checksum, not the chain, and returns the durable position that it records. `record` starts at a
+/// candidate mark.
 pub(super) fn decode_lone_mark(record: &[u8], salt: u64, place: WalPosition) -> Option<WalPosition> {
     let payload = record.get(RECORD_BYTES..RECORD_BYTES + MARK_PAYLOAD_BYTES)?;
     let durable = WalPosition { generation: u64_at(record, 24)?, offset: u64_at(record, 16)? };

@@ -1,5 +1,5 @@
-//! Where every live entry of every replica lies, in memory. Records change it the same way whether they were just
-//! made durable or are read back at start. This file does not know files.
+//! The in-memory index of every replica's live entries. Newly durable records and records read during recovery update it through the same
+//! code. This module does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,24 @@ use crate::entry::{HardState, Position};
 use crate::id::{Index, Term};
 use crate::storage::error::StorageError;
 
-/// Where one entry's record lies.
+/// The location of an entry's record in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) generation: u64,
     pub(super) term: Term,
     pub(super) offset: u32,
-    /// Of the whole record.
+    /// The length of the whole record.
     pub(super) length: u32,
-    /// What its checksum continues.
+    /// The chain value that the record's checksum starts from.
     pub(super) chain: u32,
 }
 
-/// The log of one replica.
+/// The index of one replica's Raft log.
 ///
-/// Invariants: `entries` hold no index up to `trimmed`; `held` sums their bytes per generation and names no generation
-/// with none; `hard_state_in` and `trimmed_in` name the generation of the record that says so, 0 for none.
+/// Invariants:
+/// - `entries` has no index at or below `trimmed`.
+/// - `held` is the total size of the entries in each generation, and has no zero values.
+/// - `hard_state_in` and `trimmed_in` are the generations of the records that set those fields, or 0 if there is none.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) hard_state: HardState,
@@ -35,7 +37,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// The last entry; where there is none, where the log was trimmed.
+    /// Returns the last index, or the trim index if there are no entries.
     pub(super) fn last(&self) -> Index {
         Index(self.entries.last_key_value().map_or(self.trimmed.index.0, |(index, _)| *index))
     }
@@ -76,28 +78,28 @@ impl Log {
         (self.hard_state, self.hard_state_in) = (hard_state, generation);
     }
 
-    /// Whether recycling the generation would lose something.
+    /// Returns whether the generation contains live records of this Raft log.
     pub(super) fn needs(&self, generation: u64) -> bool {
         self.hard_state_in == generation || self.trimmed_in == generation || self.held.contains_key(&generation)
     }
 }
 
 fn release(held: &mut BTreeMap<u64, u64>, location: &Location) {
-    let bytes = held.get_mut(&location.generation).expect("every entry is counted where it lies");
+    let bytes = held.get_mut(&location.generation).expect("every entry is counted in its generation");
     *bytes -= u64::from(location.length);
     if *bytes == 0 {
         held.remove(&location.generation);
     }
 }
 
-/// The logs of all replicas.
+/// The index of all replicas' Raft logs.
 #[derive(Debug, Default)]
 pub(super) struct LogIndex {
     logs: BTreeMap<Owner, Log>,
 }
 
 impl LogIndex {
-    /// Takes over what a durable record says.
+    /// Applies a durable record.
     pub(super) fn apply(&mut self, owner: Owner, item: &Item, location: Location) {
         if matches!(item, Item::Mark { .. }) {
             return;
@@ -131,12 +133,12 @@ impl LogIndex {
         self.logs.values().any(|log| log.needs(generation))
     }
 
-    /// Bytes of live entries in a generation, per replica that has some.
+    /// Returns the live entry bytes in a generation for each replica that has any.
     pub(super) fn held(&self, generation: u64) -> impl Iterator<Item = (Owner, u64)> {
         self.iter().filter_map(move |(owner, log)| Some((owner, *log.held.get(&generation)?)))
     }
 
-    /// Every log must be contiguous once all of it was read.
+    /// Checks that every Raft log is contiguous. Call this after replaying the whole WAL.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         for (owner, log) in &self.logs {
             for (index, expected) in log.entries.keys().zip(log.trimmed.index.0 + 1..) {

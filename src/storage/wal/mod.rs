@@ -1,17 +1,17 @@
-//! The log of one node: every change of every replica's log and hard state, in one sequence, durable by groups.
+//! A node's write-ahead log (WAL): all changes to every replica's Raft log and hard state, in one sequence, made durable by group commit.
 //!
-//! `format` describes the bytes. The log is a chain of segment files: each header names the one before it and where
-//! that one ended. New records go to the last one; when it is full a spare file becomes the next. The oldest is
-//! recycled once nothing in it is live, what little is live having been written again further on.
+//! `format` describes the bytes. The WAL is a chain of files, in which each header identifies the previous file and its end. New records go
+//! to the last file, the tail. When that is full, a spare file becomes the tail. The oldest file is recycled once it has no live records. A
+//! small amount of live data is first rewritten at the tail.
 //!
 //! Invariants:
-//! - One group is written and synced before the next one is begun. So a position that any group names as durable was.
-//! - A segment is wholly durable before the header of the next is written. Only the last can have a torn tail.
-//! - A segment that a durable mark does not call needed is never read again. Only such a file is reused or removed.
-//! - Records change the in-memory index when they are durable, not before, and by the same code as at start.
-//! - After a failed write or sync every call is refused: what the disk holds is unknown.
+//! - Each group is written and synced before the next one starts. So any position that a group's mark calls durable really was.
+//! - A file is fully durable before the next file's header is written. Only the last file can have a torn tail.
+//! - Once a durable mark says that a file is not needed, it is never read again. Only such files are reused or deleted.
+//! - Records update the in-memory index only once they are durable, through the same code as in recovery.
+//! - After a failed write or sync, every call fails, because the state on disk is unknown.
 //!
-//! It does not know what entries mean, when a shard seals, or who waits for a group.
+//! This module does not interpret entries, decide when a shard seals, or know who waits for a commit.
 
 mod files;
 mod format;
@@ -37,21 +37,22 @@ use crate::limits;
 use crate::storage::disk::Disk;
 use crate::storage::error::{StorageError, io_error};
 
-/// Payloads up to this are copied beside their heads: one part of a vectored write costs more than a short copy.
+/// Payloads up to this size are copied next to their record headers, because a short copy is cheaper than another buffer in a vectored
+/// write.
 const COPY_BYTES_MAX: usize = 1 << 10;
 
-/// The bounds of a log.
+/// The size limits of a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// One segment file, in bytes; below 4 GiB.
+    /// The size of one WAL file. Must be less than 4 GiB.
     pub segment_bytes: u64,
-    /// Segments of the log together, in bytes. Past half of it shards that pin the oldest are reported; past all of it
-    /// [`Tended::over`] is set; a quarter more and [`Wal::can_take`] says no.
+    /// The limit on the total size of the WAL files. Above half of it, shards that pin the oldest file are reported. Above the limit,
+    /// [`Tended::over`] is set. At 125% of it, [`Wal::can_take`] returns `false`.
     pub bytes_max: u64,
-    /// The reserve for a full disk: two files of so many bytes each; less than a segment. A restart on a full disk needs
-    /// the last group to fit into one.
+    /// The size of each of the two files reserved for a full disk. Must be less than a WAL file. To restart on a full disk, the last group
+    /// must fit in one of them.
     pub reserve_bytes: u64,
-    /// Live bytes in the oldest segment up to which they are written again; at most a quarter of the reserve.
+    /// The maximum live bytes in the oldest file that are rewritten in order to free it. At most a quarter of `reserve_bytes`.
     pub pin_bytes_max: u64,
 }
 
@@ -67,27 +68,27 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Whether the bounds fit each other.
+    /// Checks that the limits are consistent.
     ///
     /// # Errors
-    /// [`StorageError::Options`] names the one that does not.
+    /// Returns [`StorageError::Options`] with the offending option.
     pub fn validate(&self) -> Result<(), StorageError> {
         let least = RECORDS_AT + 8 * MARK_BYTES;
         let checks = [
-            (self.segment_bytes <= u64::from(u32::MAX), "segment_bytes", self.segment_bytes, "it must be below 4 GiB"),
+            (self.segment_bytes <= u64::from(u32::MAX), "file_bytes", self.segment_bytes, "it must be below 4 GiB"),
             (self.reserve_bytes >= least, "reserve_bytes", self.reserve_bytes, "it must hold a few records"),
             (
                 self.reserve_bytes < self.segment_bytes,
                 "reserve_bytes",
                 self.reserve_bytes,
-                "it must be below segment_bytes",
+                "it must be less than file_bytes",
             ),
-            (self.bytes_max / 4 >= self.segment_bytes, "bytes_max", self.bytes_max, "it must hold four segments"),
+            (self.bytes_max / 4 >= self.segment_bytes, "bytes_max", self.bytes_max, "it must be at least four times file_bytes"),
             (
                 self.pin_bytes_max <= self.reserve_bytes / 4,
                 "pin_bytes_max",
                 self.pin_bytes_max,
-                "it must fit four times into reserve_bytes",
+                "it must be at most a quarter of reserve_bytes",
             ),
         ];
         match checks.into_iter().find(|check| !check.0) {
@@ -97,83 +98,80 @@ impl WalOptions {
     }
 }
 
-/// A change of one replica's log.
+/// A change to one replica's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOp {
-    /// The suffix from `truncate_from` goes, then the entries come, contiguous; hard state and entries may be absent.
-    /// Entries that the log already holds at or above the first of `entries` go in any case.
+    /// Removes the entries from `truncate_from` onwards, then appends `entries`, which must be contiguous and may be empty. Existing
+    /// entries at or after the first new entry are always removed.
     Append {
         /// The first index to remove.
         truncate_from: Option<Index>,
-        /// What follows.
         entries: Vec<Entry>,
-        /// The new hard state.
+        /// The new hard state, if it changed.
         hard_state: Option<HardState>,
     },
-    /// Entries through this position live in a snapshot.
+    /// Removes a prefix of entries that a snapshot covers.
     Trim {
         /// The last entry to remove.
         through: Position,
     },
-    /// A snapshot was installed: the log holds nothing and goes on behind it.
+    /// Records an installed snapshot: removes all entries, and the Raft log continues after `at`.
     Install {
-        /// What the snapshot covers.
+        /// The last entry in the snapshot.
         at: Position,
-        /// The hard state from then on.
         hard_state: HardState,
     },
 }
 
-/// What one flush did.
+/// Statistics of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flushed {
     /// Bytes written.
     pub bytes: u64,
-    /// Records in them, without marks.
+    /// Records written, excluding marks.
     pub records: u64,
-    /// Syncs that made them durable: 1, and one more for each segment begun on the way; 0 where nothing waited.
+    /// One sync, plus one for each new WAL file. Zero if nothing was pending.
     pub syncs: u64,
 }
 
-/// What opening a log found.
+/// Statistics of WAL recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Segments of the log.
+    /// The number of WAL files in use.
     pub segments: usize,
-    /// Records read, without marks.
+    /// Records read, excluding marks.
     pub records: u64,
-    /// Bytes of the records that were kept of the last segment and written again, synced.
+    /// Bytes of the last file's records that were rewritten and synced.
     pub carried_bytes: u64,
-    /// The file and offset where a torn tail was cut; nothing behind it had been acknowledged.
+    /// The file and offset at which a torn tail was truncated. Nothing after it had been acknowledged.
     pub cut: Option<(String, u64)>,
 }
 
-/// Room for more log.
+/// The space available for WAL writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Space {
-    /// Anything can be logged.
+    /// All writes are accepted.
     Ample,
-    /// Only small records of consensus: ingest must be refused and leadership handed over.
+    /// Only small consensus records are accepted. The node must refuse ingest and transfer leadership.
     ReserveOnly,
 }
 
-/// What housekeeping found.
+/// The result of WAL maintenance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tended {
-    /// Shards whose entries keep the oldest segment although the log is past half of its bound, the largest first:
-    /// seal and trim them.
+    /// The shards whose entries pin the oldest file while the WAL is above half of its limit, largest first. They should be sealed and
+    /// trimmed.
     pub pinning: Vec<ShardId>,
-    /// The log in bytes, as [`Wal::bytes`].
+    /// The WAL's size. See [`Wal::bytes`].
     pub bytes: u64,
-    /// The log is past its bound: absent replicas hold it back no longer.
+    /// Whether the WAL exceeds its limit. If so, entries are no longer retained for absent replicas.
     pub over: bool,
-    /// Segments that became free for their next use.
+    /// The number of files that were freed.
     pub recycled: usize,
-    /// Room for more.
     pub space: Space,
 }
 
-/// A segment of the log. `end` and `chain` include what waits for the next flush.
+/// A WAL file in use. `end` and `chain` include records that are not flushed yet.
 #[derive(Debug)]
 struct Segment {
     file: SegmentFile,
@@ -188,12 +186,12 @@ impl Segment {
     }
 }
 
-/// What one segment gets of the next flush.
+/// The pending write to one WAL file.
 #[derive(Debug)]
 struct Group {
     generation: u64,
     at: u64,
-    /// Heads, marks and short payloads.
+    /// Record headers, marks and short payloads.
     scratch: Vec<u8>,
     parts: Vec<WritePiece>,
 }
@@ -209,7 +207,7 @@ impl Group {
         Self { generation, at, scratch: Vec::new(), parts: Vec::new() }
     }
 
-    /// What was put into scratch since `from` goes out next.
+    /// Adds the scratch bytes from `from` onwards to the write.
     fn push_scratch(&mut self, from: usize) {
         let to = self.scratch.len();
         match self.parts.last_mut() {
@@ -240,74 +238,77 @@ impl Group {
     }
 }
 
-/// What waits for the next flush.
+/// The writes and index changes that wait for the next flush.
 #[derive(Debug, Default)]
 struct Pending {
     groups: Vec<Group>,
     changes: Vec<(Owner, Item, Location)>,
-    /// What its marks call the oldest generation needed.
+    /// The oldest needed generation, as written in the pending marks.
     first: u64,
 }
 
-/// The log of one node. One owner; every call may block.
+/// A node's write-ahead log. It has a single owner, and every call may block.
 #[derive(Debug)]
 pub struct Wal {
     options: WalOptions,
     seed: u64,
     files: Files,
-    /// Oldest first; the last one takes new records.
+    /// Oldest first. The last one is the tail, which receives new records.
     segments: VecDeque<Segment>,
-    /// What new records need; a tail of an older version takes none.
+    /// The format version that new records require. A tail with an older version accepts no more records.
     version: u32,
     newest: u64,
     index: LogIndex,
-    /// The last entry of each log, what waits included.
+    /// The last index of each Raft log, including pending changes.
     ends: BTreeMap<Owner, Index>,
     pending: Pending,
-    /// The oldest generation that the log needs.
+    /// The oldest generation that is still needed.
     first: u64,
-    /// What a durable mark or header says of it.
+    /// The value of `first` in the latest durable mark or header.
     first_durable: u64,
     poisoned: bool,
 }
 
 impl Wal {
-    /// Opens the log in the folder `wal` of the disk, or makes it. What it then holds is durable, also what an earlier
-    /// process wrote and did not sync. `seed` must be drawn anew for each call: it tells this use of a file from an
-    /// earlier one that a crash left half written.
+    /// Opens or creates the WAL in the disk's `wal` directory. All recovered records are durable on return, including those that an earlier
+    /// process wrote but did not sync.
+    ///
+    /// `seed` must be a new random value for each call. It distinguishes this use of a file from an earlier one that a crash left partly
+    /// written.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`], [`StorageError::Missing`], [`StorageError::Hole`] where durable bytes are not there;
-    /// [`StorageError::Full`] where there is no room to carry a torn tail over. Nothing is changed then, and opening
-    /// can be repeated.
+    /// Returns [`StorageError::Damaged`], [`StorageError::Missing`] or [`StorageError::Hole`] if durable data is lost, and
+    /// [`StorageError::Full`] if there is no space to rewrite the tail. In these cases nothing is changed and the call can be repeated.
     pub fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Self, RecoveryReport), StorageError> {
         options.validate()?;
         recover::open(disk, options, seed)
     }
 
-    /// The newest generation that the disk holds of a log, 0 where nothing was logged. `None` where it holds no file of one; a log that
-    /// was opened once always has some, and never goes back.
+    /// Returns the newest WAL generation on the disk, or 0 if nothing was ever written. Returns `None` if there are no WAL files. A WAL
+    /// that was opened once always has files, and its generation never decreases.
     ///
     /// # Errors
-    /// [`StorageError::Io`] where the folder cannot be read.
+    /// Returns [`StorageError::Io`] if the directory cannot be read.
     pub fn newest_on(disk: &dyn Disk) -> Result<Option<u64>, StorageError> {
         files::newest(disk)
     }
 
-    /// The newest generation, as [`Wal::newest_on`].
+    /// Returns the newest generation. See [`Wal::newest_on`].
     pub fn newest(&self) -> u64 {
         self.newest
     }
 
-    /// Takes a change into the next group. Payloads are not copied, but for short ones. The segments it will need are
-    /// made now, so that `flush` cannot meet a full disk.
+    /// Queues a change for the next flush. Only short payloads are copied. Any new files are allocated here, so that `flush` cannot fail on
+    /// a full disk.
     ///
     /// # Errors
-    /// [`StorageError::Full`]: nothing was taken; changes of at most `WAL_RESERVE_OP_BYTES_MAX` use the reserve before.
-    /// [`StorageError::TooLarge`]: an entry that no segment holds. [`StorageError::Poisoned`], [`StorageError::Io`].
+    /// - [`StorageError::Full`] if the disk is full. Nothing was queued. Changes of at most `WAL_RESERVE_OP_BYTES_MAX` bytes try the
+    ///   reserve first.
+    /// - [`StorageError::TooLarge`] if an entry does not fit in a WAL file.
+    /// - [`StorageError::Poisoned`] or [`StorageError::Io`].
     ///
     /// # Panics
-    /// Where entries are not contiguous with the log, or a trim is ahead of it.
+    /// Panics if the entries are not contiguous with the Raft log, or a trim goes beyond its end.
     pub fn append(&mut self, shard: ShardId, replica: ReplicaId, op: LogOp) -> Result<(), StorageError> {
         self.alive()?;
         let owner = (shard, replica);
@@ -320,17 +321,16 @@ impl Wal {
         Ok(())
     }
 
-    /// What comes from now on may hold what only builds understand that read this version of the log: others refuse the folder then,
-    /// instead of misreading it.
+    /// Requires at least this format version for all later records. Older builds then refuse the data directory instead of misreading it.
     pub fn need(&mut self, version: u32) {
-        assert!(version <= VERSIONS.1, "no build writes a log of version {version}");
+        assert!(version <= VERSIONS.1, "unsupported WAL version {version}");
         self.version = self.version.max(version);
     }
 
-    /// Takes the removal of a whole log into the next group: its replica left this node.
+    /// Queues the removal of a replica's whole Raft log, after the replica has left this node.
     ///
     /// # Errors
-    /// As [`Wal::append`].
+    /// The same as for [`Wal::append`].
     pub fn forget(&mut self, shard: ShardId, replica: ReplicaId) -> Result<(), StorageError> {
         self.alive()?;
         self.put(vec![((shard, replica), Item::Forget, Bytes::new())], true)?;
@@ -338,11 +338,11 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes everything taken durable: one vectored write and one sync, and one more of each per segment begun.
+    /// Makes all queued changes durable with one vectored write and one sync, plus one of each per new WAL file.
     ///
     /// # Errors
-    /// [`StorageError::Io`]: what the disk holds is unknown, the process must end. [`StorageError::Poisoned`] from
-    /// then on.
+    /// After [`StorageError::Io`], the state on disk is unknown and the process must exit. All later calls return
+    /// [`StorageError::Poisoned`].
     pub fn flush(&mut self) -> Result<Flushed, StorageError> {
         self.alive()?;
         if self.pending.groups.is_empty() {
@@ -362,11 +362,11 @@ impl Wal {
         Ok(flushed)
     }
 
-    /// What a replica finds of its log when its actor starts; what waits is flushed first. A commit index ahead of the
-    /// entries, as a torn group leaves it, is taken back to the last of them.
+    /// Flushes, then loads a replica's Raft log and hard state for its actor's start. A torn group can leave the commit index ahead of the
+    /// entries, so it is clamped to the last entry.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] where an entry is not what was written; as [`Wal::flush`].
+    /// Returns [`StorageError::Damaged`] if an entry is corrupt, or an error of [`Wal::flush`].
     pub fn load(&mut self, shard: ShardId, replica: ReplicaId) -> Result<Recovered, StorageError> {
         self.flush()?;
         let owner = (shard, replica);
@@ -377,12 +377,11 @@ impl Wal {
         Ok(Recovered { hard_state, trimmed: log.trimmed, entries: entries.collect::<Result<_, _>>()? })
     }
 
-    /// Durable entries of the shard's newest replica from `from` up to `to`, which is not included: at least one, and
-    /// no more once `bytes_max` of payload are reached. Each is verified.
+    /// Reads and verifies the durable entries `from..to` of the shard's newest replica. Returns at least one entry, and stops once the
+    /// payloads reach `bytes_max`.
     ///
     /// # Errors
-    /// [`StorageError::NotHeld`] where the log does not hold `from`; [`StorageError::Damaged`] where an entry is not
-    /// what was written.
+    /// Returns [`StorageError::NotHeld`] if entry `from` is not in the WAL, and [`StorageError::Damaged`] if an entry is corrupt.
     pub fn read(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         self.alive()?;
         let newest = self.index.iter().filter(|(owner, _)| owner.0 == shard).last();
@@ -402,23 +401,23 @@ impl Wal {
         if held { Ok(entries) } else { Err(not_held(owner.1)) }
     }
 
-    /// Every log that is held durably.
+    /// Returns every replica that has a durable Raft log.
     pub fn shards(&self) -> Vec<(ShardId, ReplicaId)> {
         self.index.iter().map(|(owner, _)| owner).collect()
     }
 
-    /// Segment files of the log, in bytes; spares and the reserve are not counted.
+    /// Returns the total size of the WAL files in use, excluding spares and the reserve.
     pub fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.file.capacity).sum()
     }
 
-    /// Room for more log, as of the last [`Wal::tend`].
+    /// Returns the available space, as of the last [`Wal::tend`].
     pub fn space(&self) -> Space {
         if self.can_take(0) { Space::Ample } else { Space::ReserveOnly }
     }
 
-    /// Whether so many more bytes of entries may be let in: they fit files that exist, an eighth of a segment stays
-    /// free, the reserve is whole, and the log is not a quarter past its bound.
+    /// Returns whether `bytes` more bytes of entries can be admitted. They must fit in existing files with an eighth of a file to spare,
+    /// the reserve must be unused, and the WAL must stay within 125% of its limit.
     pub fn can_take(&self, bytes: u64) -> bool {
         let room = self.ample_bytes().saturating_sub(self.options.segment_bytes / 8);
         let bound = self.options.bytes_max.saturating_add(self.options.bytes_max / 4);
@@ -428,7 +427,7 @@ impl Wal {
             && self.bytes().saturating_add(bytes) <= bound
     }
 
-    /// Bytes that fit segments which exist, those of the reserve not counted.
+    /// Returns the free bytes in the tail and the spares, excluding the reserve.
     fn ample_bytes(&self) -> u64 {
         let tail = self.segments.back().filter(|tail| !tail.file.reserved).map_or(0, Segment::remaining);
         let spare = |capacity: u64| capacity.saturating_sub(RECORDS_AT + MARK_BYTES);
@@ -439,14 +438,14 @@ impl Wal {
         if self.poisoned { Err(StorageError::Poisoned) } else { Ok(()) }
     }
 
-    /// Remembers a failure after which nobody knows what the disk holds.
+    /// Poisons the WAL if `outcome` is an error, because the state on disk is then unknown.
     fn poisoning<T>(&mut self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
         self.poisoned |= outcome.is_err();
         outcome
     }
 
     fn write(&self, group: &Group) -> Result<u64, StorageError> {
-        let segment = self.segment(group.generation).expect("a group's segment is the tail or was rolled to for it");
+        let segment = self.segment(group.generation).expect("a pending write targets a WAL file in use");
         let slices = group.slices();
         let name = &segment.file.name;
         if mutant!(AckBeforeSync) {
@@ -465,7 +464,7 @@ impl Wal {
     }
 
     fn read_entry(&self, owner: Owner, index: Index, location: &Location) -> Result<Entry, StorageError> {
-        let segment = self.segment(location.generation).expect("a segment with live entries is kept");
+        let segment = self.segment(location.generation).expect("a WAL file with live entries is never freed");
         let offset = u64::from(location.offset);
         let read = scan::read_record(&segment.file, offset, location.length, location.chain);
         match read.map_err(io_error("read", &segment.file.name))? {
@@ -474,12 +473,12 @@ impl Wal {
             }
             Some(_) | None => {
                 let (file, durable) = (segment.file.name.clone(), segment.end);
-                Err(StorageError::Damaged { file, offset, durable, why: "an entry fits its checksum no more" })
+                Err(StorageError::Damaged { file, offset, durable, why: "an entry does not match its checksum" })
             }
         }
     }
 
-    /// Takes records into the next group, all or none.
+    /// Queues either all of the records or none of them.
     fn put(&mut self, records: Vec<(Owner, Item, Bytes)>, small: bool) -> Result<(), StorageError> {
         let sizes: Vec<u64> = records.iter().map(|(_, item, payload)| record_bytes(item, payload)).collect();
         match self.make_room(&sizes, small) {
@@ -492,7 +491,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes sure that records of these sizes can be placed one after the other.
+    /// Allocates files until records of these sizes can be written in sequence.
     fn make_room(&mut self, sizes: &[u64], small: bool) -> Result<(), StorageError> {
         let bytes_max = self.options.segment_bytes - RECORDS_AT - MARK_BYTES;
         if let Some(bytes) = sizes.iter().copied().find(|bytes| *bytes > bytes_max) {
@@ -510,7 +509,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Whether the tail and the spares hold records of these sizes, placed as `place` does.
+    /// Returns whether records of these sizes fit in the tail and the spares. Must mirror `place`.
     fn fits(&self, sizes: &[u64], small: bool) -> bool {
         let mut spares = self.files.capacities();
         let mut remaining = self.open_bytes(small);
@@ -524,7 +523,7 @@ impl Wal {
         true
     }
 
-    /// What the tail can take of records, a mark before them counted. The reserve takes small ones only.
+    /// Returns the record bytes that the tail can accept, allowing for a leading mark. A reserve file accepts only small changes.
     fn open_bytes(&self, small: bool) -> u64 {
         let takes = |tail: &&Segment| tail.header.version >= self.version && (small || !tail.file.reserved);
         let Some(tail) = self.segments.back().filter(takes) else { return 0 };
@@ -537,7 +536,7 @@ impl Wal {
 
     fn place(&mut self, owner: Owner, item: Item, payload: Bytes, bytes: u64, small: bool) {
         while bytes > self.open_bytes(small) {
-            let file = self.files.take().expect("room was made");
+            let file = self.files.take().expect("space was allocated beforehand");
             self.roll(file);
         }
         if !self.group_is_open() {
@@ -546,7 +545,7 @@ impl Wal {
         self.record(owner, item, payload);
     }
 
-    /// The file becomes the tail; its header and a mark are the first of what it gets of this flush.
+    /// Makes `file` the new tail and queues its header and first mark.
     fn roll(&mut self, file: SegmentFile) {
         self.newest += 1;
         let previous = self.end();
@@ -572,7 +571,7 @@ impl Wal {
         self.mark(previous);
     }
 
-    /// Begins what the tail gets of this flush.
+    /// Starts a pending write to the current tail, beginning with a mark.
     fn open_group(&mut self) {
         let end = self.end();
         self.pending.first = self.first;
@@ -580,7 +579,7 @@ impl Wal {
         self.mark(end);
     }
 
-    /// Where the log ends, what waits included.
+    /// Returns the end of the WAL, including pending records.
     fn end(&self) -> WalPosition {
         let place = |tail: &Segment| WalPosition { generation: tail.header.generation, offset: tail.end };
         self.segments.back().map_or_else(WalPosition::default, place)
@@ -591,7 +590,7 @@ impl Wal {
         self.record((ShardId(0), ReplicaId(0)), Item::Mark { durable, first }, Bytes::new());
     }
 
-    /// Puts one record at the end of the tail, into the group that is open.
+    /// Encodes one record at the end of the tail, into the open group.
     fn record(&mut self, owner: Owner, item: Item, payload: Bytes) {
         let place = self.end();
         let tail = self.segments.back_mut().expect("a group is open");
@@ -613,7 +612,7 @@ impl Wal {
 }
 
 fn locate(place: WalPosition, length: u64, chain: u32, item: &Item) -> Location {
-    let narrow = |number| u32::try_from(number).expect("a segment is below 4 GiB");
+    let narrow = |number| u32::try_from(number).expect("a WAL file is smaller than 4 GiB");
     let term = if let Item::Entry { term, .. } = item { *term } else { Default::default() };
     Location { generation: place.generation, term, offset: narrow(place.offset), length: narrow(length), chain }
 }
@@ -622,7 +621,7 @@ fn record_bytes(item: &Item, payload: &Bytes) -> u64 {
     (RECORD_BYTES + item.inline_bytes() + payload.len()) as u64
 }
 
-/// A number that differs for each use of a file (splitmix64).
+/// Derives a salt that differs for each use of a file (splitmix64).
 fn salt(seed: u64, generation: u64) -> u64 {
     let mut mixed = seed.wrapping_add(generation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -630,8 +629,8 @@ fn salt(seed: u64, generation: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// The records of a change, and where the log ends after it. Hard state comes first: entries of a term that the replica
-/// does not know yet must not be found alone.
+/// Converts a change to WAL records and returns them with the Raft log's new last index. The hard state comes first, so that recovery never
+/// finds entries of a term that the hard state does not know.
 fn items_of(op: LogOp, end: Index) -> (Vec<(Item, Bytes)>, Index) {
     let bare = |item| (item, Bytes::new());
     match op {
@@ -642,14 +641,14 @@ fn items_of(op: LogOp, end: Index) -> (Vec<(Item, Bytes)>, Index) {
             items.extend(cut.map(|from| bare(Item::Truncate { from })));
             let mut end = cut.map_or(end, |from| Index(from.0.saturating_sub(1)));
             for Entry { index, term, kind, payload } in entries {
-                assert_eq!(index.0, end.0 + 1, "entries are contiguous with the log");
+                assert_eq!(index.0, end.0 + 1, "appended entries must be contiguous with the Raft log");
                 end = index;
                 items.push((Item::Entry { index, term, kind }, payload));
             }
             (items, end)
         }
         LogOp::Trim { through } => {
-            assert!(through.index <= end, "only what the log holds is trimmed: {through:?}, the log ends at {end}");
+            assert!(through.index <= end, "cannot trim through {through:?}: the Raft log ends at {end}");
             (vec![bare(Item::Trim(through))], end)
         }
         LogOp::Install { at, hard_state } => (vec![bare(Item::Install { at, hard_state })], at.index),

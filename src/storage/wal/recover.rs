@@ -1,10 +1,9 @@
-//! Opening a log: finds the chain of segments, replays it, cuts the torn tail, and carries what remains of the last
-//! segment over into a new one. This file does not know what happens afterwards.
+//! WAL recovery: finds the chain of files, replays it, truncates a torn tail, and rewrites the rest of the last file into a new one.
 //!
-//! An earlier process may have died with its last group in the page cache only, so reading it back proves nothing. What
-//! was not known durable is therefore written again, and all of the last segment where that is little, so that restarts
-//! do not lengthen the log. The records go into a spare and are synced, then its header makes it the last of the chain.
-//! A crash before that leaves the old chain, one after it the new.
+//! The previous process may have died with its last group only in the page cache, so reading it back does not prove that it is durable.
+//! Everything not known to be durable is therefore rewritten. If the last file holds little data, all of it is rewritten, so that restarts
+//! do not grow the WAL. The records are written to a spare and synced, and then its header makes it the end of the chain. A crash before
+//! the header is written leaves the old chain, and a crash after it leaves the new one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::id::Index;
 use crate::storage::disk::Disk;
 use crate::storage::error::{StorageError, io_error};
 
-const BROKEN: &str = "a record does not continue the one before it";
+const BROKEN: &str = "the chain of record checksums is broken";
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Wal, RecoveryReport), StorageError> {
     let (mut files, found) = Files::open(disk, options)?;
@@ -66,11 +65,11 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
     Ok((wal, report))
 }
 
-/// A segment before the last, with where its records end.
+/// A WAL file before the tail, with the end offset of its records.
 type Whole = (SegmentFile, Header, u64);
 
-/// The segments before the last that the log needs, oldest first; and the files that only a mark which is not known
-/// durable calls unneeded: they must stay until the new segment says so durably. They may be gone already.
+/// Returns the needed files before the tail, oldest first, and the files that are unneeded only according to a mark that may not be
+/// durable. The latter must be kept until the new tail's header is durable, but may already be gone.
 fn chain(
     files: &mut BTreeMap<u64, (SegmentFile, Header)>,
     tail: &Tail,
@@ -94,29 +93,29 @@ fn chain(
     Ok((chain, doubtful))
 }
 
-/// The last segment of the chain, once its records were walked.
+/// The last file of the chain, after its records were scanned.
 #[derive(Debug)]
 struct Tail {
     file: SegmentFile,
     header: Header,
-    /// Where the chain of its records ends.
+    /// The end of its valid records.
     end: u64,
-    /// Known durable up to here.
+    /// The file is known to be durable up to this offset.
     durable: u64,
-    /// The oldest generation that the log needs.
+    /// The oldest generation that is needed.
     first: u64,
-    /// The same, as far as it is known to be said durably.
+    /// The oldest needed generation according to marks that are known to be durable.
     first_durable: u64,
 }
 
 impl Tail {
-    /// Walks the last segment. A break below what was durable is damage, above it a torn tail.
+    /// Scans the last file. A break in the chain is corruption if it is below the durable offset, and a torn tail otherwise.
     fn measure(file: SegmentFile, header: Header, report: &mut RecoveryReport) -> Result<Self, StorageError> {
         let mut scanner = Scanner::new(&file, header);
         let (mut durable, mut first, mut first_durable) = (header.durable, header.first, header.first);
         while let Some(found) = scanner.next()? {
             if let Item::Mark { durable: named, first: needed } = found.item {
-                // The mark of the group before is durable: this group was begun after it.
+                // The previous group's mark is durable, because this group was started only after it was synced.
                 first_durable = first;
                 first = first.max(needed);
                 if named.generation == header.generation {
@@ -136,7 +135,7 @@ impl Tail {
     }
 }
 
-/// The state that is built up while records are read.
+/// The state that replay builds up.
 #[derive(Debug, Default)]
 struct Replay {
     index: LogIndex,
@@ -159,7 +158,7 @@ impl Replay {
         }
     }
 
-    /// Applies a segment up to `end`, below which all was durable.
+    /// Replays a file up to `end`. Everything below `end` was durable.
     fn whole(&mut self, file: &SegmentFile, header: Header, end: u64) -> Result<(), StorageError> {
         let mut scanner = Scanner::new(file, header);
         while scanner.at() < end {
@@ -174,8 +173,7 @@ impl Replay {
         Err(StorageError::Damaged { file, offset, durable: end, why: BROKEN })
     }
 
-    /// Applies the last segment and makes the new one that continues it. Returns the old one too, where the new one
-    /// does not hold all of it.
+    /// Replays the last file and creates the new tail. Also returns the old file, unless the new one replaces it completely.
     fn carry(
         &mut self,
         files: &mut Files,
@@ -183,7 +181,7 @@ impl Replay {
         tail: Tail,
         seed: u64,
     ) -> Result<(Option<Segment>, Segment), StorageError> {
-        // What a part of the reserve holds is little too: it must come free for the next restart on a full disk.
+        // A reserve file also counts as small, because it must be freed for the next restart on a full disk.
         let little = tail.end <= (RECORDS_AT + options.segment_bytes / 4).max(options.reserve_bytes);
         let mut from = if little { RECORDS_AT } else { tail.durable };
         let mut room = files.take_room(tail.end - from)?;
@@ -220,8 +218,8 @@ impl Replay {
         Ok((Some(Segment { file: tail.file, header: tail.header, end: from, chain: 0 }), new))
     }
 
-    /// Applies the last segment; its records from `from` on are returned as the bytes of the new one, with the checksum
-    /// that the next record continues.
+    /// Replays the last file and re-encodes its records from offset `from` for the new file. Returns the encoded bytes and the chain value
+    /// for the next record.
     fn rewrite(&mut self, tail: &Tail, from: u64, new: &Header) -> Result<(Vec<u8>, u32), StorageError> {
         let mut records = Vec::new();
         let mut chain = new.chain();
@@ -248,7 +246,7 @@ fn place_of(header: &Header) -> WalPosition {
     WalPosition { generation: header.generation, offset: RECORDS_AT }
 }
 
-/// Makes the records durable, then the header that makes them part of the log.
+/// Syncs the records, and then the header that adds them to the WAL.
 fn publish(file: &SegmentFile, records: &[u8], header: &Header) -> Result<(), StorageError> {
     let name = &file.name;
     file.file.write_at(RECORDS_AT, &[records]).map_err(io_error("write", name))?;
@@ -260,7 +258,7 @@ fn publish(file: &SegmentFile, records: &[u8], header: &Header) -> Result<(), St
     write_header(file, header)
 }
 
-/// Makes the header durable. Also one that was read: its writer may have been killed before it was.
+/// Writes and syncs a header. This is also needed for a header that was only read, because its writer may have died before syncing it.
 fn write_header(file: &SegmentFile, header: &Header) -> Result<(), StorageError> {
     let name = &file.name;
     file.file.write_at(0, &[&header.encode()]).map_err(io_error("write", name))?;

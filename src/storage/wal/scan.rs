@@ -1,5 +1,5 @@
-//! Reads the records of one segment in order, and finds marks behind a place where the order breaks. This file does
-//! not know what records mean together.
+//! Reads the records of one WAL file in order, and searches for marks after a break in the checksum chain. This module does not apply
+//! records.
 
 use std::io;
 use std::ops::Range;
@@ -13,10 +13,10 @@ use super::format::{
 };
 use crate::storage::error::{StorageError, io_error};
 
-/// Bytes read at once.
+/// The size of each read.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// A window over a file.
+/// A read buffer over a file.
 #[derive(Debug)]
 struct Window<'a> {
     file: &'a SegmentFile,
@@ -25,12 +25,12 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// `None` past the end of the file.
+    /// Returns a range of the file, or `None` if it extends past the end.
     fn get(&mut self, offset: u64, length: u64) -> Result<Option<&[u8]>, StorageError> {
         let Some(end) = offset.checked_add(length).filter(|end| *end <= self.file.capacity) else { return Ok(None) };
         if offset < self.at || end > self.at + self.bytes.len() as u64 {
             let until = end.max(offset.saturating_add(WINDOW_BYTES)).min(self.file.capacity);
-            self.bytes.resize(usize::try_from(until - offset).expect("a segment fits memory"), 0);
+            self.bytes.resize(usize::try_from(until - offset).expect("a WAL file fits in memory"), 0);
             self.at = offset;
             let read = self.file.file.read_at(offset, &mut self.bytes);
             read.map_err(io_error("read", &self.file.name))?;
@@ -40,19 +40,19 @@ impl Window<'_> {
     }
 }
 
-/// One record that continued the chain.
+/// A record with a valid chained checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Found {
     pub(super) owner: Owner,
     pub(super) item: Item,
     pub(super) offset: u64,
-    /// Of the whole record.
+    /// The length of the whole record.
     pub(super) length: u32,
-    /// What its checksum continued.
+    /// The chain value that the record's checksum starts from.
     pub(super) chain: u32,
 }
 
-/// Walks the chain of one segment.
+/// Follows the checksum chain through one WAL file.
 #[derive(Debug)]
 pub(super) struct Scanner<'a> {
     window: Window<'a>,
@@ -66,12 +66,12 @@ impl<'a> Scanner<'a> {
         Self { window: Window { file, at: 0, bytes: Vec::new() }, header, at: RECORDS_AT, chain: header.chain() }
     }
 
-    /// Where the next record starts, or where the chain ended.
+    /// Returns the offset of the next record, or of the end of the chain.
     pub(super) fn at(&self) -> u64 {
         self.at
     }
 
-    /// The next record; `None` where the chain ends, for whatever reason.
+    /// Returns the next record, or `None` if the chain ends for any reason.
     pub(super) fn next(&mut self) -> Result<Option<Found>, StorageError> {
         match self.read()? {
             #[cfg(debug_assertions)]
@@ -80,7 +80,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// The first record behind the end, at a mark, of whichever use of the file.
+    /// Returns the first mark after the end of the chain, from any use of the file. Only a planted bug calls this.
     #[cfg(debug_assertions)]
     fn read_behind(&mut self) -> Result<Option<Found>, StorageError> {
         let end = self.at;
@@ -111,13 +111,13 @@ impl<'a> Scanner<'a> {
         Ok(Some(Found { owner, item, offset, length, chain }))
     }
 
-    /// The payload of a record that `next` has just found.
+    /// Returns the payload of the record that `next` just returned.
     pub(super) fn payload(&mut self, found: &Found) -> Result<&[u8], StorageError> {
         let record = self.window.get(found.offset, u64::from(found.length))?;
-        Ok(&record.expect("it was read whole")[RECORD_BYTES..])
+        Ok(&record.expect("the record was already read in full")[RECORD_BYTES..])
     }
 
-    /// Whether what stands where the chain ended was begun in this use of the file.
+    /// Returns whether the bytes at the end of the chain are a partial record from this use of the file.
     pub(super) fn ends_torn(&mut self) -> Result<bool, StorageError> {
         let generation = self.header.generation;
         Ok(self.head()?.is_some_and(|head| head.generation == generation))
@@ -127,8 +127,7 @@ impl<'a> Scanner<'a> {
         Ok(self.window.get(self.at, RECORD_BYTES as u64)?.and_then(Head::decode))
     }
 
-    /// The highest offset of this file that it says itself was durable, by its header and by the marks behind the end
-    /// of the chain.
+    /// Returns the highest offset known to be durable, according to the header and the marks after the end of the chain.
     pub(super) fn durable_beyond(&mut self) -> Result<u64, StorageError> {
         let mut durable = self.header.durable;
         let mut at = self.at;
@@ -152,13 +151,13 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The next bytes to search: a window's worth, overlapping the one before by less than a mark.
+/// Returns the next window to search. The caller overlaps consecutive windows by one byte less than a mark.
 fn stretch(at: u64, capacity: u64) -> Option<Range<u64>> {
     let end = at.saturating_add(WINDOW_BYTES).min(capacity);
     (at < end).then_some(at..end)
 }
 
-/// Reads one record and checks that it still is what was written.
+/// Reads and verifies one record.
 pub(super) fn read_record(
     file: &SegmentFile,
     offset: u64,

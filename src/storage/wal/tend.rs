@@ -1,8 +1,8 @@
-//! Housekeeping between groups: recycling the oldest segments, and having files ready. Everything it writes rides on
-//! the next group, unless space is short. This file does not know who seals a shard that pins a segment.
+//! WAL maintenance between group commits: recycles the oldest files and preallocates spares. Its writes are flushed with the next group,
+//! unless space is short. This module only reports shards that pin a file; it does not seal them.
 //!
-//! A segment goes through three groups: what is live in it is written again in the first; the second's mark no longer
-//! calls it needed; when that one is durable the file is free.
+//! Freeing a file takes three steps: the first group rewrites its live records, the second group's mark says that it is no longer needed,
+//! and once that mark is durable the file is free.
 
 use bytes::Bytes;
 
@@ -11,16 +11,16 @@ use super::{Space, Tended, Wal};
 use crate::id::{Index, ShardId};
 use crate::storage::error::StorageError;
 
-/// Groups that one segment needs to become free.
+/// The number of rounds needed to free one file.
 const GROUPS_TO_RECYCLE: usize = 3;
 
 impl Wal {
-    /// Recycles what no replica needs, makes spare files and the reserve ready, and reports what keeps the log long.
-    /// What waits is flushed first.
+    /// Flushes, recycles files that no replica needs, replenishes the spares and the reserve, and reports the shards that pin the oldest
+    /// file.
     ///
     /// # Errors
-    /// [`StorageError::Io`] and [`StorageError::Damaged`]: the process must end. A full disk is no error here, it shows
-    /// as [`Tended::space`].
+    /// After [`StorageError::Io`] or [`StorageError::Damaged`], the process must exit. A full disk is not an error and is reported in
+    /// [`Tended::space`].
     pub fn tend(&mut self) -> Result<Tended, StorageError> {
         self.flush()?;
         let tended = self.tend_flushed();
@@ -52,18 +52,18 @@ impl Wal {
         Ok(Tended { pinning, bytes, over: bytes > self.options.bytes_max, recycled, space: self.space() })
     }
 
-    /// Frees the segments that a durable mark no longer calls needed.
+    /// Frees the files that a durable mark says are no longer needed.
     fn release(&mut self) -> Result<usize, StorageError> {
         let mut recycled = 0;
         while self.segments.front().is_some_and(|oldest| oldest.header.generation < self.first_durable) {
-            let oldest = self.segments.pop_front().expect("just seen");
+            let oldest = self.segments.pop_front().expect("the loop condition saw a file");
             self.files.give_back(oldest.file)?;
             recycled += 1;
         }
         Ok(recycled)
     }
 
-    /// Goes on in a spare where the tail is a part of the reserve, which is to be whole again.
+    /// Switches to a spare if the tail is a reserve file, so that the reserve can be restored.
     fn leave_reserve(&mut self) {
         let reserved = self.segments.back().is_some_and(|tail| tail.file.reserved);
         if reserved && let Some(file) = self.files.take() {
@@ -71,7 +71,7 @@ impl Wal {
         }
     }
 
-    /// Takes the oldest generation needed past those with nothing live.
+    /// Advances the oldest needed generation past files without live records.
     fn advance(&mut self) {
         let tail = self.end().generation;
         let needed = |generation: &u64| *generation == tail || self.index.needs(*generation);
@@ -81,7 +81,7 @@ impl Wal {
         }
     }
 
-    /// Writes what little is live in the oldest segment again, into the next group.
+    /// Queues a rewrite of the oldest file's live records, if they are small enough.
     fn carry_forward(&mut self) -> Result<(), StorageError> {
         let (first, tail) = (self.first, self.end().generation);
         let live: u64 = self.index.held(first).map(|(_, bytes)| bytes).sum();
@@ -103,13 +103,13 @@ impl Wal {
             }
         }
         match self.put(carried, true) {
-            // The segment stays until there is room.
+            // The file is kept until there is space.
             Err(StorageError::Full { .. }) => Ok(()),
             placed => placed,
         }
     }
 
-    /// Has the reserve whole, then half a segment of room ahead, where the disk allows.
+    /// Restores the reserve, then ensures half a file of free space, as far as the disk allows.
     pub(super) fn prepare(&mut self) -> Result<(), StorageError> {
         if self.files.restore_reserve()? && self.ample_bytes() < self.options.segment_bytes / 2 {
             self.files.add_spare()?;
@@ -117,7 +117,7 @@ impl Wal {
         Ok(())
     }
 
-    /// The shards whose entries are in the way of recycling the oldest segment, the largest first, as many as it takes.
+    /// Returns the shards that must be trimmed so that the oldest file can be recycled, largest first.
     fn pinning(&self) -> Vec<ShardId> {
         if self.bytes() <= self.options.bytes_max / 2 || self.first == self.end().generation {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Tests of the log, one sentence each. Random histories with crashes run in the simulations.
+//! Unit tests of the WAL. Random histories with crashes run in the simulations.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ fn load(wal: &mut Wal) -> Recovered {
     wal.load(SHARD, REPLICA).unwrap()
 }
 
-/// One segment with three groups of one entry each; the first starts at `RECORDS_AT`.
+/// Writes three groups of one entry each into one WAL file. The first starts at `RECORDS_AT`.
 fn three_groups(disk: &LossyDisk) -> Vec<Entry> {
     let mut wal = open(disk, 1);
     let entries: Vec<Entry> = (1..=3).map(|index| entry(index, 1, 1_500)).collect();
@@ -58,7 +58,7 @@ fn three_groups(disk: &LossyDisk) -> Vec<Entry> {
 }
 
 #[test]
-fn what_was_flushed_is_found_and_what_was_not_is_not() {
+fn flushed_records_survive_a_crash_and_unflushed_ones_do_not() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     let state = HardState { term: Term(2), vote: Some(REPLICA), commit: Index(1) };
@@ -87,7 +87,7 @@ fn one_group_serves_all_shards_with_one_sync() {
 }
 
 #[test]
-fn an_entry_truncated_and_rewritten_is_found_as_rewritten() {
+fn a_truncated_and_rewritten_entry_is_recovered_as_rewritten() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 10), entry(3, 1, 10)]).unwrap();
@@ -103,7 +103,7 @@ fn an_entry_truncated_and_rewritten_is_found_as_rewritten() {
 }
 
 #[test]
-fn a_log_restarts_behind_an_installed_snapshot_and_a_forgotten_one_is_gone() {
+fn a_raft_log_continues_after_an_installed_snapshot_and_can_be_removed() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 10)]).unwrap();
@@ -122,7 +122,7 @@ fn a_log_restarts_behind_an_installed_snapshot_and_a_forgotten_one_is_gone() {
 }
 
 #[test]
-fn a_commit_ahead_of_what_a_torn_group_left_is_taken_back() {
+fn a_commit_index_ahead_of_the_entries_is_clamped() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     let hard_state = Some(HardState { term: Term(1), vote: None, commit: Index(9) });
@@ -132,7 +132,7 @@ fn a_commit_ahead_of_what_a_torn_group_left_is_taken_back() {
 }
 
 #[test]
-fn entries_are_read_from_where_a_follower_is_and_not_before_the_trim() {
+fn reads_return_the_requested_range_and_fail_outside_the_raft_log() {
     let mut wal = open(&LossyDisk::new(1), 1);
     let entries: Vec<Entry> = (1..=10).map(|index| entry(index, 1, 100)).collect();
     append(&mut wal, &entries).unwrap();
@@ -148,7 +148,7 @@ fn entries_are_read_from_where_a_follower_is_and_not_before_the_trim() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_and_the_log_goes_on() {
+fn a_torn_tail_is_truncated_and_appends_continue() {
     let disk = LossyDisk::new(1);
     let entries = three_groups(&disk);
     let last = RECORDS_AT + 2 * (68 + 48 + 1_500);
@@ -164,7 +164,7 @@ fn a_torn_tail_is_cut_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_flipped_bit_below_what_was_durable_is_refused_by_file_and_offset() {
+fn a_bit_flip_in_durable_data_is_reported_with_file_and_offset() {
     let disk = LossyDisk::new(1);
     three_groups(&disk);
     disk.crash();
@@ -188,7 +188,7 @@ fn a_flipped_bit_below_what_was_durable_is_refused_by_file_and_offset() {
 }
 
 #[test]
-fn damage_in_a_header_and_a_missing_segment_are_refused() {
+fn a_damaged_header_and_a_missing_file_are_errors() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     for index in 1..=30 {
@@ -206,7 +206,7 @@ fn damage_in_a_header_and_a_missing_segment_are_refused() {
 }
 
 #[test]
-fn a_log_of_another_version_is_not_called_damaged() {
+fn an_unsupported_version_is_not_reported_as_damage() {
     let disk = LossyDisk::new(1);
     three_groups(&disk);
     let name = format!("wal/{}", disk.list("wal").unwrap()[0]);
@@ -239,7 +239,7 @@ fn an_entry_damaged_while_the_process_runs_is_never_returned() {
 }
 
 #[test]
-fn stale_records_of_an_earlier_use_of_a_file_are_not_taken() {
+fn stale_records_in_a_recycled_file_are_ignored() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     for index in 1..=60 {
@@ -256,7 +256,7 @@ fn stale_records_of_an_earlier_use_of_a_file_are_not_taken() {
 }
 
 #[test]
-fn trimming_recycles_segments_and_bounds_the_files() {
+fn trimming_recycles_files_and_bounds_their_number() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     let quiet = (ShardId(2), REPLICA);
@@ -283,7 +283,7 @@ fn trimming_recycles_segments_and_bounds_the_files() {
 }
 
 #[test]
-fn a_shard_that_pins_the_log_is_named() {
+fn a_shard_that_pins_the_oldest_file_is_reported() {
     let mut wal = open(&LossyDisk::new(1), 1);
     let mut last = None;
     for index in 1..=100 {
@@ -302,7 +302,7 @@ fn a_shard_that_pins_the_log_is_named() {
 }
 
 #[test]
-fn restarts_do_not_lengthen_the_log() {
+fn restarts_do_not_grow_the_wal() {
     let disk = LossyDisk::new(1);
     let entries = three_groups(&disk);
     for seed in 2..40 {
@@ -314,7 +314,7 @@ fn restarts_do_not_lengthen_the_log() {
 }
 
 #[test]
-fn a_failed_sync_poisons_the_log() {
+fn a_failed_sync_poisons_the_wal() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     append(&mut wal, &[entry(1, 1, 10)]).unwrap();
@@ -329,7 +329,7 @@ fn a_failed_sync_poisons_the_log() {
 }
 
 #[test]
-fn a_full_disk_refuses_ingest_first_and_lets_votes_go_on() {
+fn a_full_disk_refuses_ingest_but_still_accepts_votes() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     disk.set_capacity(disk.used_bytes());
@@ -366,7 +366,7 @@ fn a_full_disk_refuses_ingest_first_and_lets_votes_go_on() {
 }
 
 #[test]
-fn space_comes_back_when_a_full_log_is_trimmed() {
+fn trimming_a_full_wal_frees_space() {
     let disk = LossyDisk::new(1);
     let mut wal = open(&disk, 1);
     disk.set_capacity(disk.used_bytes() + 2 * OPTIONS.segment_bytes);
@@ -383,7 +383,7 @@ fn space_comes_back_when_a_full_log_is_trimmed() {
     append(&mut wal, &[entry(index + 1, 1, 5_000)]).unwrap();
 }
 
-/// Fills the disk with entries, then votes on in the reserve for so many terms.
+/// Fills the disk with entries, then writes hard states into the reserve for up to `terms` terms.
 fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
     let mut wal = Wal::open(Arc::new(disk.clone()), options, 1).unwrap().0;
     disk.set_capacity(disk.used_bytes());
@@ -409,7 +409,7 @@ fn filled(disk: &LossyDisk, options: WalOptions, terms: u64) -> (Wal, u64) {
 }
 
 #[test]
-fn a_log_whose_reserve_is_full_starts_again_and_again_on_a_full_disk() {
+fn a_wal_with_a_full_reserve_restarts_repeatedly_on_a_full_disk() {
     let wide = WalOptions { reserve_bytes: OPTIONS.segment_bytes - 512, ..OPTIONS };
     for options in [OPTIONS, wide] {
         let disk = LossyDisk::new(1);
@@ -424,7 +424,7 @@ fn a_log_whose_reserve_is_full_starts_again_and_again_on_a_full_disk() {
 }
 
 #[test]
-fn a_trim_gives_a_full_disk_its_reserve_back() {
+fn a_trim_restores_the_reserve_on_a_full_disk() {
     let disk = LossyDisk::new(1);
     let (mut wal, index) = filled(&disk, OPTIONS, 10);
     assert_eq!(wal.tend().unwrap().space, Space::ReserveOnly);
@@ -439,7 +439,7 @@ fn a_trim_gives_a_full_disk_its_reserve_back() {
 }
 
 #[test]
-fn an_entry_larger_than_a_segment_is_refused_and_nothing_is_taken() {
+fn an_entry_larger_than_a_file_is_refused_and_nothing_is_queued() {
     let mut wal = open(&LossyDisk::new(1), 1);
     let error = append(&mut wal, &[entry(1, 1, 10), entry(2, 1, 16 << 10)]).unwrap_err();
     assert!(matches!(error, StorageError::TooLarge { .. }) && error.class() == Class::Refuse, "{error}");
@@ -448,7 +448,7 @@ fn an_entry_larger_than_a_segment_is_refused_and_nothing_is_taken() {
 }
 
 #[test]
-fn bounds_that_contradict_each_other_are_refused() {
+fn inconsistent_options_are_rejected() {
     WalOptions::default().validate().unwrap();
     let wrong = [
         WalOptions { segment_bytes: 1 << 33, bytes_max: 1 << 40, ..OPTIONS },
@@ -491,7 +491,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_record_is_read_as_it_was_written_and_in_its_place_only(
+    fn a_record_round_trips_only_with_its_own_chain_value_and_salt(
         item in items(),
         payload in proptest::collection::vec(any::<u8>(), 0..200),
         (shard, replica, chain, salt) in any::<(u32, u64, u32, u64)>(),
@@ -515,21 +515,21 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_record_and_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600), chain: u32) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..600), chain: u32) {
         let _ = decode(&bytes, chain);
         let _ = decode_lone_mark(&bytes, 1, WalPosition::default());
         let _ = Header::decode(&bytes);
     }
 
     #[test]
-    fn a_header_is_read_as_it_was_written(numbers in any::<[u64; 6]>()) {
+    fn a_header_round_trips(numbers in any::<[u64; 6]>()) {
         let [generation, salt, first, previous, offset, durable] = numbers;
         let header = Header { version: VERSIONS.0, generation, salt, first, previous: WalPosition { generation: previous, offset }, durable };
         prop_assert_eq!(Header::decode(&header.encode()), Ok(header));
     }
 
     #[test]
-    fn a_folder_of_arbitrary_bytes_is_refused_and_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..2_000)) {
+    fn opening_a_wal_with_arbitrary_corruption_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..2_000)) {
         let disk = LossyDisk::new(1);
         three_groups(&disk);
         let file = disk.open("wal/00000001.seg", OpenMode::ReadWrite).unwrap();
@@ -541,7 +541,7 @@ proptest! {
 }
 
 #[test]
-fn what_older_builds_would_misread_lies_behind_a_header_that_they_refuse() {
+fn entries_that_need_a_newer_version_go_into_a_file_with_that_version() {
     let disk = LossyDisk::new(5);
     let open = |seed| Wal::open(Arc::new(disk.clone()), WalOptions::default(), seed).unwrap().0;
     let entry =
