@@ -1,4 +1,4 @@
-//! What commands do to the tokens of a cluster and to the limits of its tenants.
+//! Applies the commands that change access tokens and tenant limits.
 
 use super::{Applied, Cluster, Command, CommandRefusal};
 use crate::access::{Grant, Operation, Role, TenantLimits, Token, TokenHash, check_tenant};
@@ -7,7 +7,7 @@ use crate::limits;
 
 type Outcome = Result<Applied, CommandRefusal>;
 
-/// Whether every node can hold a token among so many others.
+/// Returns whether a token has a name and a role and is within the size limits.
 fn fits(Token { name, grant, .. }: &Token) -> bool {
     let Grant { roles, tenants, matchers } = grant;
     let parts = tenants.len().max(matchers.len());
@@ -20,7 +20,7 @@ fn fits(Token { name, grant, .. }: &Token) -> bool {
 }
 
 impl Cluster {
-    /// What an identity must be authorized for to propose this command.
+    /// Returns the operation that a principal must be authorized for to propose `command`.
     pub fn operation<'a>(&'a self, command: &'a Command) -> Operation<'a> {
         if let Command::CreateToken { token, .. } = command {
             Operation::CreateToken(token)
@@ -38,7 +38,7 @@ impl Cluster {
         if self.level >= Level::ACCESS { Ok(()) } else { Err(CommandRefusal::Level) }
     }
 
-    /// Gives a token out. The same one may be proposed twice.
+    /// Creates a token. Applying the same command twice is a no-op.
     pub(super) fn admit(&mut self, hash: TokenHash, token: Token) -> Outcome {
         self.keeps_access()?;
         let tokens = &mut self.access.tokens;
@@ -109,7 +109,7 @@ mod tests {
     }
 
     fn refused(cluster: &mut Cluster, command: &Command) -> CommandRefusal {
-        let Applied::Refused { why } = apply(cluster, command) else { panic!("it was taken") };
+        let Applied::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
         why
     }
 
@@ -120,18 +120,18 @@ mod tests {
     }
 
     #[test]
-    fn tokens_wait_until_every_node_understands_them() {
+    fn tokens_require_a_cluster_version_that_supports_them() {
         let mut cluster = placed_on(3, 3);
         assert_eq!(refused(&mut cluster, &create(1, token("ci"))), CommandRefusal::Level);
         assert!(cluster.access().is_empty());
     }
 
     #[test]
-    fn a_token_is_good_until_it_is_revoked_and_its_name_is_free_again() {
+    fn a_token_is_valid_until_revoked_and_its_name_can_then_be_reused() {
         let mut cluster = raised();
         let before = cluster.encode();
         assert_eq!(apply(&mut cluster, &create(1, token("ci"))), Applied::AccessChanged);
-        assert_eq!(apply(&mut cluster, &create(1, token("ci"))), Applied::Nothing, "it was proposed twice");
+        assert_eq!(apply(&mut cluster, &create(1, token("ci"))), Applied::Nothing, "a duplicate command must be a no-op");
         assert_eq!(refused(&mut cluster, &create(2, token("ci"))), CommandRefusal::TokenUsed { name: "ci".to_owned() });
         assert!(cluster.access().identify(&TokenHash([1; 32]), 5).is_ok());
         assert_eq!(Cluster::decode(&cluster.encode()).unwrap(), cluster);
@@ -140,13 +140,13 @@ mod tests {
         assert_eq!(cluster.access().identify(&TokenHash([1; 32]), 5), Err(AccessError::Unknown));
         assert_eq!(refused(&mut cluster, &revoke), CommandRefusal::NoToken { name: "ci".to_owned() });
         assert_eq!(apply(&mut cluster, &create(2, token("ci"))), Applied::AccessChanged);
-        // Nothing of it stands in the state of a cluster without tokens.
+        // The encoded state of a cluster without tokens omits the access field.
         assert_eq!(before[2], 0x9d);
         assert_eq!(cluster.encode()[2], 0x9e);
     }
 
     #[test]
-    fn a_token_that_says_too_much_is_refused() {
+    fn an_invalid_or_oversized_token_is_rejected() {
         let mut cluster = raised();
         let with = |change: fn(&mut Token)| {
             let mut token = token("ci");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_has_limits_until_they_are_taken_back() {
+    fn tenant_limits_can_be_set_and_removed() {
         let mut cluster = raised();
         let set = |limits| Command::SetTenant { tenant: "acme".to_owned(), limits };
         let limits = TenantLimits { rate_bytes: Some(1_000), ..TenantLimits::default() };

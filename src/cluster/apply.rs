@@ -1,5 +1,5 @@
-//! What each command does to the state, or why it does not fit. Everything that can fail is looked at before anything is
-//! changed: a command that is refused leaves no trace.
+//! Validates commands and applies them to the cluster state. Every check happens before the first mutation, so a rejected command leaves
+//! the state unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,34 @@ use crate::placement::{MemberState, Move, MoveId, MoveReason, Placement, Replica
 
 type Outcome = Result<Applied, CommandRefusal>;
 
-/// The number after this one.
+/// Returns `number + 1`, or an error on overflow.
 fn next(number: u64) -> Result<u64, CommandRefusal> {
     number.checked_add(1).ok_or(CommandRefusal::NumbersSpent)
 }
 
 impl Cluster {
+    /// Applies a command and asserts that it rolled nothing back.
+    ///
+    /// Snapshots are not validated, so these assertions must hold whatever the state was before the command.
     pub(super) fn carry_out(&mut self, command: Command) -> Outcome {
+        let (cluster_id, member_count, version) = (self.identity, self.members.len(), self.level);
+        let (epoch, highest_replica, highest_move) = (self.shards.epoch, self.replica_ids.highest(), self.highest_move);
+        let shard_count = self.shards.shards.len();
+        let outcome = self.dispatch(command);
+        // Forming the cluster overwrites the members and the replica ids.
+        if cluster_id.is_some() {
+            assert!(self.identity == cluster_id, "a command changed the cluster id");
+            assert!(self.members.len() >= member_count, "a command deleted a member, so its id could be reused");
+            assert!(self.replica_ids.highest() >= highest_replica, "a command lowered the highest replica id");
+        }
+        assert!(self.shards.shards.len() >= shard_count, "a command deleted a shard from the shard map");
+        assert!(self.shards.epoch >= epoch, "a command lowered the shard map epoch");
+        assert!(self.highest_move >= highest_move, "a command lowered the highest move id");
+        assert!(self.level >= version, "a command lowered the cluster version");
+        outcome
+    }
+
+    fn dispatch(&mut self, command: Command) -> Outcome {
         match command {
             Command::Form { cluster, members, highest_replica } => self.form(cluster, members, highest_replica),
             Command::PlaceShards { map } => self.place(map),
@@ -97,7 +118,7 @@ impl Cluster {
             }
         }
         let most = map.shards.iter().map(|placement| placement.replicas.len()).max().unwrap_or_default();
-        self.copies = u32::try_from(most).expect("at most as many as were just checked");
+        self.copies = u32::try_from(most).expect("the replica count was checked above");
         self.replica_ids = ReplicaIds::after(self.replica_ids.highest().max(map.highest_replica()));
         let founders = |placement: &Placement| (placement.shard, placement.replicas.values().copied().collect());
         self.founders = map.shards.iter().map(founders).collect();
@@ -143,15 +164,16 @@ impl Cluster {
         let begun = Move { id, shard, add: come, remove: gone, why, confirmed: false, also: None };
         self.replica_ids = ReplicaIds::after(self.replica_ids.highest().max(come.map_or(ReplicaId(0), |s| s.replica)));
         self.highest_move = id;
-        self.moves.insert(shard, begun);
+        let replaced = self.moves.insert(shard, begun);
+        assert!(replaced.is_none(), "move {id} overwrote another move of {shard}");
         Ok(Applied::Began { begun })
     }
 
-    /// Whether a replica of a shard may come to a node, when that on `remove` goes.
+    /// Checks that `node` can take a new replica of the shard, given that the replica on `remove` is leaving.
     fn check_target(&self, placement: &Placement, node: NodeId, remove: Option<NodeId>) -> Result<(), CommandRefusal> {
         self.active(node)?;
         if let Some(replica) = placement.replicas.get(&node) {
-            // Only where the replica there is lost and goes: a node never holds two of one shard.
+            // A node never holds two replicas of a shard, so the existing one must be lost and leaving.
             if remove != Some(node) || !self.lost.contains(replica) {
                 return Err(CommandRefusal::Held { shard: placement.shard, node });
             }
@@ -164,7 +186,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The replica that is to vote on a node. Of the metadata group every node has one that observes, and that is it.
+    /// Returns the replica that will become a voter on `node`. For the metadata group, this is the node's existing observer.
     fn seat_for(&self, shard: ShardId, node: NodeId) -> Result<Seat, CommandRefusal> {
         let observer = self.observers.get(&node).copied().filter(|_| shard == ShardId::METADATA);
         let replica = match observer {
@@ -230,14 +252,14 @@ impl Cluster {
         self.moves.values().find(|under_way| under_way.id == id).copied().ok_or(CommandRefusal::NoMove { id })
     }
 
-    /// A move is over, whichever way; of lost replicas only those count that still have a seat.
+    /// Removes a finished or cancelled move, and forgets lost replicas that are no longer placed.
     fn forget(&mut self, over: &Move) {
         self.moves.remove(&over.shard);
         let seated = self.seated();
         self.lost.retain(|replica| seated.contains(replica));
     }
 
-    /// The replicas that vote in any group or are about to.
+    /// Returns the replicas that vote in any group or are joining one.
     fn seated(&self) -> BTreeSet<ReplicaId> {
         let voters = self.groups().flat_map(|placement| placement.replicas.values().copied());
         let joining = self.moves.values().filter_map(|under_way| under_way.add.map(|seat| seat.replica));
@@ -273,11 +295,12 @@ impl Cluster {
         self.replica_ids = ReplicaIds::after(observer);
         self.observers.insert(node, observer);
         let state = member.state;
-        self.members.insert(node, member);
+        let replaced = self.members.insert(node, member);
+        assert!(replaced.is_none(), "adding node {node} overwrote an existing member");
         Ok(Applied::NodeChanged { node, state })
     }
 
-    /// Between active and draining.
+    /// Switches a node between active and draining.
     fn set_state(&mut self, node: NodeId, state: MemberState) -> Outcome {
         let before = self.present(node)?.state;
         if before == state {
@@ -318,7 +341,7 @@ impl Cluster {
         let gone: BTreeSet<ReplicaId> = voters.chain(joining.map(|seat| seat.replica)).collect();
         let lost = gone.difference(&self.lost).count();
         let observer = ReplicaId(next(self.replica_ids.highest().0)?);
-        // Whatever was planned on these replicas is outdated.
+        // Invalidate any plan that was based on these replicas.
         let epoch = if lost > 0 { Epoch(next(self.shards.epoch.0)?) } else { self.shards.epoch };
         self.replica_ids = ReplicaIds::after(observer);
         self.observers.insert(node, observer);
@@ -364,7 +387,7 @@ impl Cluster {
         if self.shards.shards.is_empty() { Err(CommandRefusal::NotPlaced) } else { Ok(()) }
     }
 
-    /// A member that was not removed.
+    /// Returns a member, or an error if it is unknown or removed.
     fn present(&self, node: NodeId) -> Result<&Member, CommandRefusal> {
         self.formed()?;
         let member = self.members.get(&node).ok_or(CommandRefusal::NoMember { node })?;
@@ -374,13 +397,13 @@ impl Cluster {
         }
     }
 
-    /// Whether a node is given replicas.
+    /// Checks that a node can be given replicas.
     fn active(&self, node: NodeId) -> Result<(), CommandRefusal> {
         let state = self.members.get(&node).ok_or(CommandRefusal::NoMember { node })?.state;
         if state == MemberState::Active { Ok(()) } else { Err(CommandRefusal::NotActive { node, state }) }
     }
 
-    /// Whether no other node has, or had, this data folder.
+    /// Checks that no current or removed member uses this data directory.
     fn check_store(&self, store: StoreId) -> Result<(), CommandRefusal> {
         match self.members.iter().find(|(_, member)| member.store == store) {
             Some((node, _)) => Err(CommandRefusal::StoreUsed { store, node: *node }),
@@ -389,14 +412,14 @@ impl Cluster {
     }
 }
 
-/// The replica of a shard on a node.
+/// Returns the shard's replica on `node`.
 fn held(placement: &Placement, node: NodeId) -> Result<Seat, CommandRefusal> {
     let replica = placement.replicas.get(&node).copied();
     let replica = replica.ok_or(CommandRefusal::NotHeld { shard: placement.shard, node })?;
     Ok(Seat { node, replica })
 }
 
-/// How many replicas of a group may vote.
+/// Returns the maximum number of voters in a group.
 fn replicas_max(shard: ShardId) -> usize {
     if shard == ShardId::METADATA { limits::METADATA_VOTERS_MAX } else { limits::REPLICATION_MAX as usize }
 }

@@ -1,5 +1,4 @@
-//! The words of the metadata group: what may be proposed, what became of it, and why it was refused. What they do to the
-//! state is in `apply`.
+//! The commands of the metadata group, their results and the reasons for rejecting them. `apply` implements their effects.
 
 use std::collections::BTreeMap;
 
@@ -12,130 +11,115 @@ use crate::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
 use crate::limits;
 use crate::placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
 
-/// A change of the replicated state. New ones are added at the end.
+/// A change to the replicated state. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Fixes the cluster, its nodes and their stores; the first command, and the same whoever proposes it.
+    /// Sets the cluster id and the initial members. This is the first command, and is identical on every node that proposes it.
     Form {
-        /// The cluster.
         cluster: ClusterId,
-        /// Its first nodes.
+        /// The initial members.
         members: BTreeMap<NodeId, Member>,
-        /// The highest replica id in use, by the metadata group itself.
+        /// The highest replica id used by the metadata group itself.
         highest_replica: ReplicaId,
     },
-    /// Says where the shards of a new cluster live, once; after that replicas move.
+    /// Places the shards of a new cluster. Applies only once; later changes are moves.
     PlaceShards {
-        /// The map; its epoch is the next one.
+        /// The shard map, whose epoch must be the current epoch plus one.
         map: ShardMap,
     },
-    /// Begins a move. The replica that joins gets its id here.
+    /// Starts a move and assigns an id to the joining replica.
     BeginMove {
         /// The shard, or the metadata group.
         shard: ShardId,
-        /// Where a replica comes.
+        /// The node that gains a replica.
         add: Option<NodeId>,
-        /// Where one goes; the same node as `add` where its store was lost.
+        /// The node that loses a replica. May equal `add` if the node's data directory was lost.
         remove: Option<NodeId>,
-        /// What for.
         why: MoveReason,
-        /// The epoch of the shard map that the move was planned on.
+        /// The epoch of the shard map that the move was planned against.
         expects: Epoch,
     },
-    /// The group has the members that the move was for: its placement is now the new one.
+    /// Finishes a move whose Raft membership change is complete, and updates the placement.
     EndMove {
-        /// The move.
         id: MoveId,
     },
-    /// The move is given up, and with it the replica that was to join; nothing else has changed. Only before it is
-    /// confirmed.
+    /// Cancels an unconfirmed move and discards its joining replica.
     CancelMove {
-        /// The move.
         id: MoveId,
     },
-    /// A new node belongs to the cluster.
+    /// Adds a node to the cluster.
     AddNode {
-        /// Its id, never used before.
+        /// An id that has never been used.
         node: NodeId,
-        /// Its data folder.
+        /// The id of the node's data directory.
         store: StoreId,
-        /// Where its peers reach it.
+        /// The address that peers connect to.
         address: String,
-        /// Its zone; empty: none.
+        /// Empty if the node has no zone.
         zone: String,
     },
-    /// A node is to be emptied.
+    /// Starts moving all replicas off a node.
     DrainNode {
-        /// The node.
         node: NodeId,
     },
-    /// A node that was to be emptied is not.
+    /// Stops draining a node.
     UndrainNode {
-        /// The node.
         node: NodeId,
     },
-    /// A node without replicas leaves for ever.
+    /// Permanently removes a node that has no replicas.
     RemoveNode {
-        /// The node.
         node: NodeId,
     },
-    /// A node has come back with another data folder: what it held is lost.
+    /// Records that a node has a new data directory, and marks its previous replicas as lost.
     ReplaceStore {
-        /// The node.
         node: NodeId,
-        /// Its data folder from now on.
+        /// The id of the new data directory.
         store: StoreId,
     },
-    /// How many copies each shard has from now on.
+    /// Sets the replication factor of all shards.
     SetReplication {
         /// 1, 3 or 5.
         copies: u32,
     },
-    /// The replica that joins has caught up: from now on its group may change its members, and the move ends.
+    /// Records that the joining replica has caught up. The group may then change its voters, and the move can no longer be cancelled.
     ConfirmMove {
-        /// The move.
         id: MoveId,
     },
-    /// A confirmed removal cannot go on without a dead replica, which therefore goes as well.
+    /// Extends a confirmed removal to a dead replica that would otherwise block it.
     WidenMove {
-        /// The move.
         id: MoveId,
-        /// Where the dead replica is.
+        /// The node of the dead replica.
         remove: NodeId,
     },
-    /// Every node knows a higher level, and none goes back.
+    /// Raises the cluster version once every node supports it. Nodes cannot be downgraded afterwards.
     RaiseLevel {
-        /// The level from now on.
         level: Level,
     },
-    /// A token is given out.
+    /// Creates an access token.
     CreateToken {
-        /// By what it is known.
+        /// The hash by which the token is looked up.
         hash: TokenHash,
-        /// What it allows.
         token: Token,
     },
-    /// A token is good for nothing any more.
+    /// Revokes an access token.
     RevokeToken {
-        /// Its name.
         name: String,
     },
-    /// What a tenant may use from now on.
+    /// Sets the limits of a tenant.
     SetTenant {
-        /// It.
         tenant: String,
-        /// `None`: what everybody may.
+        /// `None` restores the defaults.
         limits: Option<TenantLimits>,
     },
 }
 
 impl Command {
-    /// Its bytes, for a proposal.
+    /// Encodes the command as a Raft proposal.
     pub fn encode(&self) -> Vec<u8> {
         encode(self.needs(), self)
     }
 
-    /// The level that a cluster must have before it may be proposed: nodes that do not know it would stop.
+    /// Returns the minimum cluster version for proposing this command. Nodes that do not support that version would stop on it.
     pub fn needs(&self) -> Level {
         match self {
             Self::RaiseLevel { level } => *level,
@@ -156,378 +140,283 @@ impl Command {
         }
     }
 
-    /// Reads a proposal's bytes.
-    ///
-    /// # Errors
-    /// `Version` or `Undecodable` for bytes that `encode` of this version does not make.
+    /// Decodes a Raft proposal.
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterError> {
         decode("a command of the metadata group", bytes)
     }
 }
 
-/// What became of a command, on every node alike.
+/// The result of applying a command, which is the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// A leader's first entry, or a command that repeats what is: nothing changed.
+    /// Nothing changed: the entry was a new leader's empty entry, or the command was already in effect.
     Nothing,
-    /// The cluster has its identity.
+    /// The cluster was formed.
     Formed {
-        /// It.
         cluster: ClusterId,
     },
-    /// The shards have their places.
+    /// The shards were placed.
     Placed {
-        /// The version of the shard map.
+        /// The epoch of the new shard map.
         epoch: Epoch,
     },
-    /// A move is under way.
+    /// A move started.
     Began {
-        /// It, with the replica that joins.
+        /// The move, including the id of the joining replica.
         begun: Move,
     },
-    /// A move has ended.
+    /// A move finished.
     Ended {
-        /// It.
         ended: Move,
-        /// The version of the shard map.
+        /// The epoch of the new shard map.
         epoch: Epoch,
     },
-    /// The members of a group may change as a move says.
+    /// A move was confirmed, so its group may change its voters.
     Confirmed {
-        /// It.
         confirmed: Move,
     },
-    /// Another replica goes with a move.
+    /// A removal was extended to a second replica.
     Widened {
-        /// The move as it is now.
         widened: Move,
     },
-    /// A move was given up.
+    /// A move was cancelled.
     Cancelled {
-        /// It.
         cancelled: Move,
     },
-    /// A node is new, or belongs to the cluster in another way than before.
+    /// A node was added or its membership state changed.
     NodeChanged {
-        /// The node.
         node: NodeId,
-        /// How.
         state: MemberState,
     },
-    /// A node has another store.
+    /// A node's data directory was replaced.
     StoreReplaced {
         /// The node.
         node: NodeId,
-        /// How many voting or joining replicas were lost with the old one.
+        /// The number of voting or joining replicas lost with the old directory.
         lost: usize,
     },
-    /// Shards have another number of copies from now on.
+    /// The replication factor changed.
     ReplicationSet {
-        /// How many.
         copies: u32,
     },
-    /// The cluster has a higher level.
+    /// The cluster version was raised.
     LevelRaised {
-        /// It.
         level: Level,
     },
-    /// Somebody may do something, or no more.
+    /// A token or a tenant's limits changed.
     AccessChanged,
-    /// The command does not fit the state, which is as before.
+    /// The command was rejected and the state is unchanged.
     Refused {
-        /// Why.
         why: CommandRefusal,
     },
 }
 
-/// Why a command does not fit the state.
+/// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandRefusal {
-    /// The cluster was formed as another one.
-    #[error("the cluster is {ours} already and cannot become {theirs}")]
+    #[error("the cluster is already formed with id {ours} and cannot become {theirs}")]
     OtherCluster {
-        /// What it is.
         ours: ClusterId,
-        /// What was proposed.
         theirs: ClusterId,
     },
-    /// The first members are unusable.
-    #[error("{members} members, their stores or addresses do not make a cluster")]
+    /// The initial members are invalid.
+    #[error("cannot form a cluster from these {members} members: their number, ids, data directories, addresses or zones are invalid")]
     Members {
-        /// How many there were.
         members: usize,
     },
-    /// Nothing else can be done before the cluster is formed.
     #[error("the cluster is not formed yet")]
     NotFormed,
-    /// Nothing can be moved before the shards are placed.
     #[error("the shards are not placed yet")]
     NotPlaced,
-    /// The shards were placed before; from then on replicas move.
-    #[error("the shards are placed already, the map has epoch {epoch}")]
+    #[error("the shards are already placed (shard map epoch {epoch})")]
     AlreadyPlaced {
-        /// The epoch there is.
         epoch: Epoch,
     },
-    /// The first map has not the epoch that comes next.
-    #[error("the shard map of epoch {theirs} does not follow on {ours}")]
+    /// The first shard map does not have the next epoch.
+    #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
     Epoch {
-        /// The epoch there is.
         ours: Epoch,
-        /// The epoch proposed.
         theirs: Epoch,
     },
-    /// The map is unusable in itself.
-    #[error("the shard map is not usable")]
+    #[error("the shard map is invalid")]
     Map(#[from] PlacementError),
-    /// The node is unknown.
-    #[error("node {node} is no member of the cluster")]
+    #[error("node {node} is not a member of the cluster")]
     NoMember {
-        /// The node.
         node: NodeId,
     },
-    /// A replica id was given out before.
-    #[error("replica {replica} was used before")]
+    #[error("replica id {replica} has already been used")]
     ReplicaReused {
-        /// The replica.
         replica: ReplicaId,
     },
-    /// The move was planned on a map that is no longer the one.
-    #[error("the move was planned on the shard map of epoch {expected}, it is {ours} by now")]
+    #[error("the move was planned against shard map epoch {expected}, but the current epoch is {ours}")]
     Outdated {
-        /// The epoch there is.
         ours: Epoch,
-        /// The epoch it was planned on.
         expected: Epoch,
     },
-    /// There is no such shard.
-    #[error("there is no {shard}")]
+    #[error("{shard} does not exist")]
     NoShard {
-        /// The shard.
         shard: ShardId,
     },
-    /// A move of nothing.
     #[error("the move of {shard} neither adds nor removes a replica")]
     EmptyMove {
-        /// The shard.
         shard: ShardId,
     },
-    /// One move of a shard at a time.
-    #[error("move {id} of {shard} is under way")]
+    /// A shard can have only one move at a time.
+    #[error("move {id} of {shard} is still in progress")]
     UnderWay {
-        /// The shard.
         shard: ShardId,
-        /// Its move.
         id: MoveId,
     },
-    /// The cluster has as many moves under way as it may.
-    #[error("{moves} moves are under way, no more may be")]
+    #[error("the limit of {moves} concurrent moves is reached")]
     MovesFull {
-        /// How many there are.
         moves: usize,
     },
-    /// The node has as many replicas on their way to it as it may.
-    #[error("{moves} moves onto node {node} are under way, no more may be")]
+    #[error("the limit of {moves} concurrent moves to node {node} is reached")]
     NodeBusy {
-        /// The node.
         node: NodeId,
-        /// How many there are.
         moves: usize,
     },
-    /// Nothing can go from where nothing is.
-    #[error("node {node} holds no replica of {shard}")]
+    #[error("node {node} has no replica of {shard}")]
     NotHeld {
-        /// The shard.
         shard: ShardId,
-        /// The node.
         node: NodeId,
     },
     /// A node holds at most one replica of a shard.
-    #[error("node {node} holds a replica of {shard} already")]
+    #[error("node {node} already has a replica of {shard}")]
     Held {
-        /// The shard.
         shard: ShardId,
-        /// The node.
         node: NodeId,
     },
-    /// The node is given nothing.
+    /// The node is draining or removed.
     #[error("node {node} is {state}")]
     NotActive {
-        /// The node.
         node: NodeId,
-        /// How it belongs to the cluster.
         state: MemberState,
     },
-    /// The last replica cannot go.
-    #[error("the replica on node {node} is the last of {shard}")]
+    #[error("cannot remove the last replica of {shard}, on node {node}")]
     LastReplica {
-        /// The shard.
         shard: ShardId,
-        /// The node.
         node: NodeId,
     },
-    /// The shard has as many replicas as it may.
-    #[error("{shard} has {replicas} replicas, it may not have more")]
+    #[error("{shard} has {replicas} replicas and cannot have more")]
     ReplicasFull {
-        /// The shard.
         shard: ShardId,
-        /// How many there are.
         replicas: usize,
     },
-    /// No such move is under way.
-    #[error("there is no move {id} under way")]
+    #[error("move {id} is not in progress")]
     NoMove {
-        /// The move.
         id: MoveId,
     },
-    /// The members of the group may have changed already.
-    #[error("move {id} is confirmed and cannot be given up any more")]
+    /// The group's voters may already have changed.
+    #[error("move {id} is confirmed and can no longer be cancelled")]
     Confirmed {
-        /// The move.
         id: MoveId,
     },
-    /// The move is not one that another replica may go with.
-    #[error("no other replica can go with move {id}: it is not confirmed, or adds one, or takes another along already")]
+    #[error("cannot remove a second replica in move {id}: the move is unconfirmed, adds a replica, or already removes two")]
     NotWidened {
-        /// The move.
         id: MoveId,
     },
-    /// The id is no node's.
-    #[error("{node} is no id for a node, it must be from 1 to {}", u32::MAX)]
+    #[error("invalid node id {node}: must be between 1 and {}", u32::MAX)]
     NodeId {
-        /// The id.
         node: NodeId,
     },
-    /// The id is, or was, another node's.
-    #[error("node {node} is known already ({state}); give the new node an id that was never used")]
+    /// The id belongs to a current or removed member.
+    #[error("node id {node} is already taken ({state}); give the new node an id that has never been used")]
     NodeUsed {
-        /// The node.
         node: NodeId,
-        /// How it belongs to the cluster.
         state: MemberState,
     },
-    /// The data folder is, or was, another node's.
-    #[error("data folder {store} is that of node {node}")]
+    /// The data directory belongs to a current or removed member.
+    #[error("data directory {store} belongs to node {node}")]
     StoreUsed {
-        /// The folder.
         store: StoreId,
-        /// Whose it is.
         node: NodeId,
     },
-    /// The address cannot be used.
-    #[error("an address of {bytes} bytes is not from 1 to {}", limits::ADDRESS_BYTES_MAX)]
+    #[error("the address is {bytes} bytes long, but must be 1 to {} bytes", limits::ADDRESS_BYTES_MAX)]
     Address {
-        /// Its length.
         bytes: usize,
     },
-    /// The address is another node's.
-    #[error("node {node} has that address already")]
+    #[error("node {node} already uses that address")]
     AddressUsed {
-        /// Whose it is.
         node: NodeId,
     },
-    /// The zone cannot be used.
-    #[error("a zone of {bytes} bytes has more than {}", limits::ZONE_BYTES_MAX)]
+    #[error("the zone name is {bytes} bytes long, but the limit is {}", limits::ZONE_BYTES_MAX)]
     Zone {
-        /// Its length.
         bytes: usize,
     },
-    /// The cluster has as many nodes as it may, or has had.
     #[error(
-        "the cluster has {nodes} nodes and has had {ever}, it may have {} and {}",
+        "too many nodes: the cluster has {nodes}, or {ever} including removed ones; the limits are {} and {}",
         limits::NODES_MAX,
         limits::NODES_EVER_MAX
     )]
     NodesFull {
-        /// How many there are.
+        /// The number of current members.
         nodes: usize,
-        /// How many there were, these included.
+        /// The number of current and removed members.
         ever: usize,
     },
-    /// The node is not empty.
-    #[error("node {node} holds replicas of {groups} groups, {first} among them")]
+    #[error("node {node} still has replicas of {groups} groups, including {first}")]
     NotEmpty {
-        /// The node.
         node: NodeId,
-        /// Of how many groups.
         groups: usize,
-        /// One of them.
         first: ShardId,
     },
-    /// The node takes part in a move.
-    #[error("node {node} takes part in move {id} of {shard}")]
+    #[error("node {node} is involved in move {id} of {shard}")]
     InMove {
-        /// The node.
         node: NodeId,
-        /// The shard.
         shard: ShardId,
-        /// Its move.
         id: MoveId,
     },
-    /// Shards are not kept in that many copies.
-    #[error("shards are kept in 1, 3 or 5 copies, not in {copies}")]
+    #[error("the replication factor must be 1, 3 or 5, not {copies}")]
     Copies {
-        /// What was asked for.
         copies: u32,
     },
-    /// There are not enough nodes.
-    #[error("{copies} copies need as many nodes, {nodes} are active")]
+    #[error("replication factor {copies} needs that many active nodes, but the cluster has {nodes}")]
     TooFewNodes {
-        /// What was asked for.
         copies: u32,
-        /// How many there are.
         nodes: usize,
     },
-    /// Some nodes would not understand it.
+    /// The cluster version is too low for this command.
     #[error(
-        "the cluster keeps no tokens and no limits yet: run `millpond upgrade finish` once every node runs this build"
+        "the cluster version does not support tokens or tenant limits yet: run `millpond upgrade finish` once every node runs this \
+         build"
     )]
     Level,
-    /// A token of that name was given out, and not revoked.
-    #[error("there is a token `{name}` already: revoke it first, or give the new one another name")]
+    #[error("token `{name}` already exists: revoke it first, or choose another name")]
     TokenUsed {
-        /// The name.
         name: String,
     },
-    /// There is no such token.
-    #[error("there is no token `{name}`")]
+    #[error("token `{name}` does not exist")]
     NoToken {
-        /// The name.
         name: String,
     },
-    /// The token has no name that could be used, or says too much.
     #[error(
-        "a token has a name of 1 to {} bytes, a role, and at most {} tenants and {} matchers in {} bytes",
+        "invalid token: it needs a name of 1 to {} bytes and a role, and may have at most {} tenants and {} matchers, totaling at \
+         most {} bytes",
         limits::TOKEN_NAME_BYTES_MAX,
         limits::TOKEN_PARTS_MAX,
         limits::TOKEN_PARTS_MAX,
         limits::TOKEN_GRANT_BYTES_MAX
     )]
     Token,
-    /// No tenant can have that name.
-    #[error("`{}` is no name of a tenant", tenant.escape_debug())]
+    #[error("`{}` is not a valid tenant name", tenant.escape_debug())]
     Tenant {
-        /// The name.
         tenant: String,
     },
-    /// There are as many as a cluster keeps.
-    #[error("the cluster keeps at most {most} {what}")]
+    #[error("the cluster can store at most {most} {what}")]
     AccessFull {
-        /// Of what.
         what: &'static str,
-        /// How many.
         most: usize,
     },
-    /// An id or the epoch would wrap around.
-    #[error("no number is left for a replica, a move or the shard map")]
+    /// An id or the epoch would overflow.
+    #[error("replica ids, move ids or shard map epochs are exhausted")]
     NumbersSpent,
 }
 
 impl CommandRefusal {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
-            // It may fit once something else has happened.
+            // These may succeed once the state has changed.
             Self::NotFormed
             | Self::NotPlaced
             | Self::Epoch { .. }

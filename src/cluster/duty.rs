@@ -1,5 +1,5 @@
-//! What the state asks of each node and of each group: which replicas a node must run, where the replicas of a group
-//! are, and who shall be its members. Derived, never stored.
+//! The desired state of nodes and groups: which replicas a node must run, where a group's replicas are, and what its membership should be.
+//! All of it is derived from the cluster state and never stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +7,20 @@ use super::{Cluster, Enrolled, Roll};
 use crate::id::{NodeId, ReplicaId, ShardId, StoreId};
 use crate::placement::{MemberState, Move, Placement, Seat, ShardMap};
 
-/// What a node must do for a group.
+/// A replica that a node must run for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Run a replica that votes.
+    /// A voting replica.
     Voter(ReplicaId),
-    /// Run a replica that is to vote; it begins with an empty log, unless it observed before.
+    /// A replica that will become a voter. It starts with an empty Raft log, unless it was an observer.
     Joining(ReplicaId),
-    /// Run a replica until its move has ended, then stop it and forget it.
+    /// A replica that must run until its move ends, and is then stopped and deleted.
     Leaving(ReplicaId),
-    /// Run a replica of the metadata group that never votes.
+    /// A non-voting replica of the metadata group.
     Observer(ReplicaId),
 }
 
 impl Duty {
-    /// The replica.
     pub fn replica(self) -> ReplicaId {
         match self {
             Self::Voter(replica) | Self::Joining(replica) | Self::Leaving(replica) | Self::Observer(replica) => replica,
@@ -29,17 +28,16 @@ impl Duty {
     }
 }
 
-/// Who the members of a group shall be.
+/// The desired membership of a Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Those that vote.
     pub voters: BTreeSet<ReplicaId>,
-    /// Those that only follow, for good.
+    /// Permanent learners. Excludes replicas that are joining as voters.
     pub learners: BTreeSet<ReplicaId>,
 }
 
 impl Cluster {
-    /// Where the voters of a group live: of a shard, or of the metadata group.
+    /// Returns the placement of the voters of a shard or of the metadata group.
     pub fn placement(&self, shard: ShardId) -> Option<&Placement> {
         if shard == ShardId::METADATA {
             return Some(&self.metadata).filter(|group| !group.replicas.is_empty());
@@ -47,8 +45,8 @@ impl Cluster {
         self.shards.placement(shard)
     }
 
-    /// Where the shards live without the replicas that are about to go, for leaders to be chosen by: one that goes would
-    /// only hand over again. The only replica of a shard leads it until it has gone.
+    /// Returns the shard map without the replicas that are being removed, for choosing leaders. A leaving replica would only have to
+    /// transfer leadership again. A shard's only replica is kept, because it leads until it is removed.
     pub fn staying(&self) -> ShardMap {
         let mut map = self.shards.clone();
         for placement in map.shards.iter_mut().filter(|placement| placement.replicas.len() > 1) {
@@ -58,13 +56,13 @@ impl Cluster {
         map
     }
 
-    /// Where the voters of every group live, the metadata group last; of that nobody before the cluster is formed.
+    /// Returns the placement of every group. The metadata group comes last, and is empty before the cluster is formed.
     pub(super) fn groups(&self) -> impl Iterator<Item = &Placement> {
         self.shards.shards.iter().chain([&self.metadata])
     }
 
-    /// What a node with this data folder must run, by group; nothing with a folder that is not its own, whose replicas
-    /// are lost.
+    /// Returns the replicas that a node must run, by group. Returns none if `store` is not the node's registered data directory, because
+    /// the replicas in such a directory count as lost.
     pub fn holds(&self, node: NodeId, store: StoreId) -> BTreeMap<ShardId, Duty> {
         let known = self.members.get(&node);
         if known.is_none_or(|member| member.store != store || member.state == MemberState::Removed) {
@@ -91,8 +89,8 @@ impl Cluster {
         duties
     }
 
-    /// Where the replicas of a group are, those that join and those that only follow among them. Lost ones are left out:
-    /// there is nobody to send to.
+    /// Returns the node of each replica of a group, including joining replicas and observers. Omits lost replicas, which cannot receive
+    /// messages.
     pub fn homes(&self, shard: ShardId) -> BTreeMap<ReplicaId, NodeId> {
         let voters = self.placement(shard).into_iter().flat_map(|placement| &placement.replicas);
         let observers = self.observers.iter().filter(|_| shard == ShardId::METADATA);
@@ -102,8 +100,8 @@ impl Cluster {
         homes
     }
 
-    /// Who the members of a group shall be once its move has ended; as they are placed where none is under way. `None` for
-    /// a group that there is not.
+    /// Returns the membership that a group should have after its current move, or its current placement if there is no move. Returns `None`
+    /// for an unknown group.
     pub fn wanted(&self, shard: ShardId) -> Option<Wanted> {
         let placement = self.placement(shard)?;
         let (after, learners) = match self.moves.get(&shard) {
@@ -115,8 +113,8 @@ impl Cluster {
         Some(Wanted { voters: after.replicas.into_values().collect(), learners: learners.into_values().collect() })
     }
 
-    /// The voters and the observers of the metadata group once a move of it has ended. One that goes from a node that
-    /// stays goes on as an observer: every node follows the group.
+    /// Returns the voters and observers of the metadata group after a move. A removed voter that is not lost becomes an observer, because
+    /// every node must follow the group.
     pub(super) fn metadata_after(&self, under_way: &Move) -> (Placement, BTreeMap<NodeId, ReplicaId>) {
         let mut observers = self.observers.clone();
         if let Some(come) = under_way.add {
@@ -128,18 +126,17 @@ impl Cluster {
         (under_way.outcome(&self.metadata), observers)
     }
 
-    /// The nodes that are to be emptied.
     pub fn draining(&self) -> BTreeSet<NodeId> {
         let draining = self.members.iter().filter(|(_, member)| member.state == MemberState::Draining);
         draining.map(|(node, _)| *node).collect()
     }
 
-    /// Who belongs to the cluster, for peers to be judged by; `None` before it is formed.
+    /// Returns the membership that peers are validated against, or `None` before the cluster is formed.
     pub fn roll(&self) -> Option<Roll> {
         self.identity?;
         let present = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
         let enrolled = present.filter_map(|(node, member)| {
-            // Where a voter was lost with its store, the node observes as another replica.
+            // If a voter was lost with its data directory, the node's current replica is the new observer.
             let replica = self.observers.get(node).or_else(|| self.metadata.replicas.get(node))?;
             Some((*node, Enrolled { store: member.store, replica: *replica, address: member.address.clone() }))
         });

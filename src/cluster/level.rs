@@ -1,15 +1,15 @@
-//! The level of a cluster: which formats and commands its nodes may use.
+//! The cluster version, which determines the formats and commands that nodes may use.
 //!
-//! Nodes are upgraded one after the other, and one may go back to the build before. Until an operator finishes the upgrade,
-//! the cluster keeps its level, and nobody writes or sends what a node of that level cannot read. A new cluster starts at
-//! the newest level that all its nodes know.
+//! Nodes are upgraded one at a time, and any of them may be rolled back to the previous build. The cluster keeps its version until an
+//! operator finishes the upgrade, and until then no node writes or sends anything that a node of that version cannot read. A new cluster
+//! starts at the newest version that all its nodes support.
 //!
-//! | level | since | what it allows |
+//! | version | since | adds |
 //! |---|---|---|
 //! | 1 | d5d95e2 | |
-//! | 2 | 0.1.0 | shards store a part of a batch and forget idempotency keys: log 3; cluster state 4 |
-//! | 3 | 0.1.0 | tokens, limits of tenants, queries of several tenants: cluster state 5 |
-//! | 4 | 0.2.0 | shards add the label `__tenant_id__` to searches of several tenants: cluster state 6 |
+//! | 2 | 0.1.0 | partial batch writes and expiry of idempotency keys: log format 3; cluster state format 4 |
+//! | 3 | 0.1.0 | tokens, tenant limits, multi-tenant queries: cluster state format 5 |
+//! | 4 | 0.2.0 | the `__tenant_id__` label in multi-tenant searches: cluster state format 6 |
 
 use std::collections::BTreeMap;
 
@@ -18,49 +18,50 @@ use crate::id::{Level, NodeId};
 use crate::placement::MemberState;
 
 impl Level {
-    /// That of the first release.
+    /// The version of the first release.
     pub const FIRST: Self = Self(1);
-    /// Since this level shards know the commands for which a log needs version 3.
+    /// Adds the shard commands that require log format 3.
     pub const PARTS: Self = Self(2);
-    /// Since this level the cluster keeps tokens and limits of tenants.
+    /// Adds tokens and tenant limits.
     pub const ACCESS: Self = Self(3);
-    /// Since this level a request to a shard may ask for the label `__tenant_id__`.
+    /// Adds the `__tenant_id__` label to shard requests.
     pub const TENANT_LABEL: Self = Self(4);
-    /// The newest that this build knows.
+    /// The newest version that this build supports.
     pub const NEWEST: Self = Self::TENANT_LABEL;
 
-    /// The version under which state and commands of this level are encoded. A build that does not know the level refuses it.
+    /// Returns the encoding version of state and commands at this cluster version. Builds that do not support it refuse to decode them.
     pub(super) const fn encoding(self) -> u8 {
-        // Level 1 was released with version 3.
+        // Cluster version 1 was released with encoding version 3.
         (self.0 as u8).saturating_add(2)
     }
 }
 
-/// How far the upgrade of a cluster is.
+/// The progress of a cluster upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// The level of the cluster.
+    /// The current cluster version.
     pub level: Level,
-    /// The newest level that this build knows.
+    /// The newest version that this build supports.
     pub newest: Level,
-    /// The nodes that are not known to understand it, and what they understand; `None`: not connected.
+    /// The nodes that block the upgrade, with the newest version each supports, or `None` if it is disconnected.
     pub waits: BTreeMap<NodeId, Option<Level>>,
 }
 
 impl Cluster {
-    /// The level of the cluster.
+    /// Returns the cluster version.
     pub fn level(&self) -> Level {
         self.level
     }
 
-    /// Of a new cluster: the newest level that all its nodes know; `None` where one has not said.
+    /// Returns the initial version of a new cluster: the newest that all its nodes support. Returns `None` if a node has not reported its
+    /// version.
     pub fn first_level(formed: &Formed, known: &BTreeMap<NodeId, Level>) -> Option<Level> {
         let known = |node| known.get(node).copied();
         let least = formed.stores.keys().map(known).min()?;
         least.map(|level| level.min(Level::NEWEST))
     }
 
-    /// How far an upgrade is, given the newest level that each connected node understands.
+    /// Returns the upgrade progress, given the newest version that each connected node supports.
     pub fn upgrade(&self, understood: &BTreeMap<NodeId, Level>) -> Upgrade {
         let (level, newest) = (self.level, Level::NEWEST);
         let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Removed);
@@ -80,11 +81,11 @@ mod tests {
     use crate::id::{Index, StoreId};
 
     #[test]
-    fn state_and_commands_are_those_of_the_first_release_until_the_level_rises() {
+    fn the_first_releases_encoding_is_used_until_the_cluster_version_is_raised() {
         let mut cluster = placed_on(3, 3);
         assert_eq!(cluster.level(), Level::FIRST);
         assert_eq!(cluster.encode()[..2], [0x92, 3]);
-        // A build of the first release reads an array of twelve.
+        // The first release expects an array of twelve fields.
         assert_eq!(cluster.encode()[2], 0x9c);
         let raise = Command::RaiseLevel { level: Level::PARTS };
         assert_eq!(raise.encode()[..2], [0x92, 4]);
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_state_of_level_four_is_read() {
+    fn stored_state_of_cluster_version_four_can_be_decoded() {
         let stored = include_bytes!("../../tests/golden/cluster-state-6.msgpack");
         let mut cluster = placed_on(3, 3);
         apply(&mut cluster, &Command::RaiseLevel { level: Level::TENANT_LABEL });
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_this_build_does_not_know_stops_it() {
+    fn an_unsupported_cluster_version_is_an_error() {
         let mut cluster = placed_on(3, 3);
         let later = Command::RaiseLevel { level: Level(Level::NEWEST.0 + 1) }.encode();
         let refused = cluster.apply(Index(cluster.applied().0 + 1), &later).unwrap_err();
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_begins_at_the_newest_level_that_all_its_nodes_know() {
+    fn a_new_cluster_starts_at_the_newest_version_that_all_nodes_support() {
         let formed = Formed::of((1..=2).map(|node| (NodeId(node), StoreId(node.into()))).collect());
         let first = |second: Option<Level>| {
             let known = [(NodeId(1), Some(Level(7))), (NodeId(2), second)];
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_waits_for_every_node_that_is_away_or_older() {
+    fn an_upgrade_waits_for_disconnected_and_older_nodes() {
         let mut cluster = placed_on(3, 3);
         let understood = BTreeMap::from([(NodeId(1), Level::NEWEST), (NodeId(2), Level::FIRST)]);
         let waits = BTreeMap::from([(NodeId(2), Some(Level::FIRST)), (NodeId(3), None)]);

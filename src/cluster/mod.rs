@@ -1,16 +1,15 @@
-//! The state of the metadata group: which cluster this is, who belongs to it, where every replica lives, and which are
-//! on the move.
+//! The state of the metadata group: the cluster id, its members, the placement of every replica, and the moves in progress.
 //!
-//! [`Cluster`] is a replicated state machine: committed commands in, the same state on every node. [`Formation`] decides
-//! before there is a group whether this node may take part in one, and with whom it talks. Neither knows consensus, links
+//! [`Cluster`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`Formation`] runs
+//! before the group exists, and decides whether this node may join one and which peers it accepts. Neither depends on consensus, networking
 //! or files.
 //!
-//! Every node runs a replica of the metadata group. A few vote, and have a placement like that of a shard; the others
-//! observe. A replica that begins to vote is the observer of its node, under the id it has; one that ceases to goes on as
-//! the observer. A node whose store was lost observes as a new replica, beside the lost one until that is voted out.
+//! Every node runs a replica of the metadata group. A few are voters and have a placement like a shard; the others are observers (Raft
+//! learners). An observer keeps its replica id when it is promoted, and a demoted voter becomes its node's observer. A node whose data
+//! directory was lost gets a new observer replica, which coexists with the lost voter until that is removed.
 //!
-//! A command is MessagePack `[version, command]`, a snapshot is MessagePack `[version, state]`. The version is 3 for what every
-//! release reads, and higher for what only nodes of a later level read. Both are checksummed by what carries them.
+//! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
+//! versions require a higher cluster version. The enclosing format checksums both.
 
 mod admit;
 mod apply;
@@ -39,31 +38,30 @@ pub use formation::{
 pub use level::Upgrade;
 pub use steer::{Group, Step};
 
-/// Versions of the encoding that this build reads.
+/// The range of encoding versions that this build reads.
 const OLDEST: u8 = Level::FIRST.encoding();
 const NEWEST: u8 = Level::NEWEST.encoding();
 
-/// A node of the cluster, also one that was removed.
+/// A current or removed member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its data folder.
+    /// The id of the node's data directory.
     pub store: StoreId,
-    /// Where its peers reach it.
+    /// The address that peers connect to.
     pub address: String,
-    /// How far it belongs to the cluster.
     pub state: MemberState,
-    /// Its zone; nodes without one share the empty zone.
+    /// Nodes without a zone share the empty zone.
     pub zone: String,
 }
 
 impl Member {
-    /// A node as it comes to the cluster.
+    /// Creates an active member.
     pub fn new(store: StoreId, address: String, zone: String) -> Self {
         Self { store, address, state: MemberState::Active, zone }
     }
 }
 
-/// The replicated state.
+/// The replicated state of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     applied: Index,
@@ -71,23 +69,23 @@ pub struct Cluster {
     members: BTreeMap<NodeId, Member>,
     shards: ShardMap,
     replica_ids: ReplicaIds,
-    /// The replicas of the first placement: their groups began with them.
+    /// The initial voters of each shard.
     founders: BTreeMap<ShardId, BTreeSet<ReplicaId>>,
-    /// Copies of each shard; 0 before the shards are placed.
+    /// The replication factor, or 0 before the shards are placed.
     copies: u32,
     /// The voters of the metadata group.
     metadata: Placement,
-    /// Its other replicas.
+    /// The non-voting replicas of the metadata group.
     observers: BTreeMap<NodeId, ReplicaId>,
-    /// What is under way, at most one for each group.
+    /// The moves in progress, at most one per group.
     moves: BTreeMap<ShardId, Move>,
     highest_move: MoveId,
-    /// Replicas that vote or join and whose store is gone.
+    /// Voting or joining replicas whose data directory is lost.
     lost: BTreeSet<ReplicaId>,
-    /// Left out at the first level, whose nodes read no such field.
+    /// Omitted at the first cluster version, whose nodes cannot decode this field.
     #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
     level: Level,
-    /// Left out while there is none: only a cluster of [`Level::ACCESS`] has any.
+    /// Omitted if empty, which it always is below [`Level::ACCESS`].
     #[serde(default, skip_serializing_if = "Access::is_empty")]
     access: Access,
 }
@@ -100,34 +98,29 @@ fn is_first_level(level: &Level) -> bool {
     *level == Level::FIRST
 }
 
-/// Why this node cannot follow the metadata group.
+/// An error that prevents this node from following the metadata group.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// A committed command, or a snapshot, of a version that this binary does not know.
+    /// A committed command or a snapshot has an unsupported encoding version.
     #[error(
-        "{what} has version {version}, this binary reads {OLDEST} to {NEWEST}; {}",
-        if *version > NEWEST { "start a newer one" } else { "it was never released, begin with an empty data folder" }
+        "{what} has version {version}, but this build reads versions {OLDEST} to {NEWEST}; {}",
+        if *version > NEWEST { "upgrade this node" } else { "that version was never released, so start with an empty data directory" }
     )]
     Version {
-        /// What was read.
         what: &'static str,
-        /// Its version.
         version: u8,
     },
-    /// Committed bytes that are no command, or a snapshot that is none.
-    #[error("{what} of {bytes} bytes cannot be decoded")]
+    /// A committed command or a snapshot is malformed.
+    #[error("cannot decode {what} ({bytes} bytes)")]
     Undecodable {
-        /// What was read.
         what: &'static str,
-        /// Its length.
         bytes: usize,
-        /// The decoder's own words, if it got to the content.
+        /// The decoder's error, or `None` if the version prefix is invalid.
         source: Option<rmp_serde::decode::Error>,
     },
 }
 
 impl ClusterError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Version { .. } | Self::Undecodable { .. } => Class::Fatal,
@@ -157,67 +150,67 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    /// Which cluster this is, once it is formed.
+    /// Returns the cluster id, or `None` before the cluster is formed.
     pub fn identity(&self) -> Option<ClusterId> {
         self.identity
     }
 
-    /// The nodes, those that were removed among them.
+    /// Returns all members, including removed ones.
     pub fn members(&self) -> &BTreeMap<NodeId, Member> {
         &self.members
     }
 
-    /// Where every shard lives; of epoch 0 and empty before the first placement. Its epoch rises with every change of where
-    /// replicas live, those of the metadata group and those that were lost included.
+    /// Returns the shard map, which is empty with epoch 0 before the first placement. The epoch increases with every placement change,
+    /// including changes to the metadata group and lost replicas.
     pub fn shards(&self) -> &ShardMap {
         &self.shards
     }
 
-    /// How many copies each shard shall have; 0 before the first placement.
+    /// Returns the replication factor, or 0 before the first placement.
     pub fn copies(&self) -> u32 {
         self.copies
     }
 
-    /// Where the voters of the metadata group live; nowhere before the cluster is formed.
+    /// Returns the placement of the metadata group's voters, which is empty before the cluster is formed.
     pub fn metadata(&self) -> &Placement {
         &self.metadata
     }
 
-    /// The moves under way.
+    /// Returns the moves in progress.
     pub fn moves(&self) -> &BTreeMap<ShardId, Move> {
         &self.moves
     }
 
-    /// Replicas that vote or join and whose store is gone: none of them may be started again.
+    /// Returns the voting or joining replicas whose data directory is lost. They must never be started again.
     pub fn lost(&self) -> &BTreeSet<ReplicaId> {
         &self.lost
     }
 
-    /// Who may do what, and how much.
+    /// Returns the access tokens and tenant limits.
     pub fn access(&self) -> &Access {
         &self.access
     }
 
-    /// From which the first map takes its replica ids.
+    /// Returns the allocator from which the first shard map takes its replica ids.
     pub fn replica_ids(&self) -> ReplicaIds {
         self.replica_ids
     }
 
-    /// The replicas that the group of a shard began with, whoever belongs to it now. One that came later learns from the
-    /// log who its members are.
+    /// Returns the initial voters of a shard, regardless of its current membership. Replicas that are added later learn the membership from
+    /// the Raft log.
     pub fn founders(&self, shard: ShardId) -> Option<&BTreeSet<ReplicaId>> {
         self.founders.get(&shard)
     }
 
-    /// The last entry that was applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.applied
     }
 
-    /// Applies a committed entry. One that was applied before changes nothing.
+    /// Applies a committed entry. An entry that was already applied is a no-op.
     ///
     /// # Errors
-    /// The payload cannot be read: this node must stop following, the others may be newer.
+    /// Fails if the payload cannot be decoded. The node must then stop following the group; other nodes may run a newer build.
     pub fn apply(&mut self, index: Index, payload: &[u8]) -> Result<Applied, ClusterError> {
         if index <= self.applied {
             return Ok(Applied::Nothing);
@@ -228,26 +221,23 @@ impl Cluster {
         Ok(outcome.unwrap_or_else(|why| Applied::Refused { why }))
     }
 
-    /// The whole state, for a snapshot.
+    /// Encodes the whole state as a snapshot.
     pub fn encode(&self) -> Vec<u8> {
         encode(self.level, self)
     }
 
-    /// Reads a snapshot.
-    ///
-    /// # Errors
-    /// `Version` or `Undecodable` for bytes that `encode` of this version does not make.
+    /// Decodes a snapshot.
     pub fn decode(bytes: &[u8]) -> Result<Self, ClusterError> {
         decode("a snapshot of the metadata group", bytes)
     }
 }
 
 fn encode(level: Level, value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(&(level.encoding(), value)).expect("numbers, text and maps can be encoded")
+    rmp_serde::to_vec(&(level.encoding(), value)).expect("serializing plain data cannot fail")
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterError> {
-    // `[version, value]`: an array of two, and a small number as a byte of its own.
+    // `[version, value]`: 0x92 starts a two-element array, and a small integer takes one byte.
     match bytes {
         [0x92, OLDEST..=NEWEST, value @ ..] => rmp_serde::from_slice(value)
             .map_err(|source| ClusterError::Undecodable { what, bytes: bytes.len(), source: Some(source) }),

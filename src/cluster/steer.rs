@@ -1,19 +1,18 @@
-//! How a group gets from the members it has to those that the cluster wants: the next step of the group's leader, and
-//! what the cluster is told of it. One change at a time; what was done is seen in the members, so whoever leads next
-//! goes on where the last one stopped.
+//! Reconciles the Raft membership of a group with the membership that the cluster wants. Computes the next step of the group's leader, and
+//! the command to send to the metadata group. Changes happen one at a time and progress is visible in the membership, so a new leader
+//! continues where the previous one stopped.
 //!
-//! The leader of a group may look at an older state of the cluster than there is. So it changes voters only as a move
-//! says that is under way and confirmed: a confirmed move is never given up, and the ids in it are never used by
-//! another. Acting on a move that has ended since, it may vote in a replica that has gone again; such a voter is known
-//! by its id in any state that is not older, and removed. Learners may come and go freely, since nothing is promised by
-//! them. Voters are never replaced by some of whom no majority answers.
+//! A group's leader may act on stale cluster state. It therefore changes voters only for a confirmed move, which is never cancelled and
+//! whose ids are never reused. If it acts on a move that has already ended, it may promote a replica that has since been removed. Any
+//! up-to-date state recognizes such a voter by its id, and it is removed again. Learners can be added and removed freely, because they do
+//! not count towards a quorum. A voter change is made only if a majority of the new voters is responsive.
 //!
-//! So a confirmed removal stands still where another replica dies first, without which those that stay have no majority. It
-//! cannot be given up, since the group may be about to carry it out; it can take the dead one along, since both go
-//! for good then, whoever acts on which state in which order. Removed one after the other, the dead one first, they leave
-//! a majority that answers each time, if there was one to begin with.
+//! A confirmed removal therefore stalls if another replica dies and the remaining voters have no live majority. The removal cannot be
+//! cancelled, because the group may be about to execute it. Instead it is extended to the dead replica. Both are then removed permanently,
+//! no matter which leader acts on which state in which order. Removing them one at a time, the dead one first, keeps a responsive majority
+//! at each step, provided there was one at the start.
 //!
-//! It does not know how a change is made, nor how anybody learns what a group looks like.
+//! This module does not execute membership changes or collect the state of groups.
 
 use std::collections::BTreeSet;
 
@@ -22,45 +21,39 @@ use crate::entry::Members;
 use crate::id::{NodeId, ReplicaId, ShardId};
 use crate::placement::{Move, Seat};
 
-/// A group as its leader sees it.
+/// The state of a Raft group as seen by its leader.
 #[derive(Clone, Copy, Debug)]
 pub struct Group<'a> {
-    /// Which.
     pub shard: ShardId,
-    /// The leader.
     pub leader: ReplicaId,
-    /// The members, as far as the leader has applied its log.
+    /// The membership as of the leader's applied index.
     pub members: &'a Members,
-    /// Replicas that follow closely.
+    /// The followers that are caught up with the leader.
     pub caught_up: &'a BTreeSet<ReplicaId>,
 }
 
-/// What the leader of a group does next.
+/// The next membership action of a group's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: the members are as wanted, or something has to happen elsewhere first.
+    /// Do nothing: the membership is as desired, or the next step is blocked.
     Rest,
-    /// Let a replica follow.
     AddLearner(ReplicaId),
-    /// Let a replica that does not vote go.
     RemoveLearner(ReplicaId),
-    /// Change the voters.
+    /// Promote a learner, remove a voter, or both.
     Replace {
-        /// Who becomes one.
         add: Option<ReplicaId>,
-        /// Who goes.
         remove: Option<ReplicaId>,
     },
-    /// Let one of these lead: this leader is to go.
+    /// Transfer leadership, because the leader itself is being removed.
     HandOver,
 }
 
 impl Group<'_> {
-    /// The step that changes voters, once the new ones make a majority that answers.
+    /// Returns the step that changes voters, or `Rest` until a majority of the new voters is responsive.
     fn replace(&self, add: Option<ReplicaId>, remove: Option<ReplicaId>) -> Step {
         let Self { leader, members, .. } = *self;
         let hands_over = remove == Some(leader) && members.voters.len() > 1;
-        // The only voter lets the one that joins vote first, and goes once that one leads.
+        // A sole voter first promotes the joining replica, and is removed once that replica leads.
         let remove = remove.filter(|gone| hands_over || *gone != leader);
         if add.or(remove).is_none() || !self.answers_after(add, remove.as_slice()) {
             return Step::Rest;
@@ -68,7 +61,7 @@ impl Group<'_> {
         if hands_over { Step::HandOver } else { Step::Replace { add, remove } }
     }
 
-    /// Whether a majority of the voters answers once one has come and some have gone.
+    /// Returns whether a majority of the voters is responsive after adding `add` and removing `gone`.
     fn answers_after(&self, add: Option<ReplicaId>, gone: &[ReplicaId]) -> bool {
         let Self { leader, members, caught_up, .. } = *self;
         let after = members.voters.iter().chain(add.iter().filter(|id| !members.voters.contains(*id)));
@@ -79,7 +72,7 @@ impl Group<'_> {
 }
 
 impl Cluster {
-    /// What the leader of a group does next.
+    /// Returns the next membership action of a group's leader.
     pub fn next_step(&self, group: Group<'_>) -> Step {
         let Group { shard, members, .. } = group;
         let Some(wanted) = self.wanted(shard) else { return Step::Rest };
@@ -110,7 +103,7 @@ impl Cluster {
         group.replace(add, remove)
     }
 
-    /// Whether a replica of a group was given its id and has no place in it any more: it never has one again.
+    /// Returns whether a replica id has been allocated but is no longer part of the group. Such a replica never returns.
     fn has_gone(&self, shard: ShardId, replica: ReplicaId) -> bool {
         let placed =
             self.placement(shard).is_some_and(|placement| placement.replicas.values().any(|id| *id == replica));
@@ -120,8 +113,8 @@ impl Cluster {
         replica <= self.replica_ids().highest() && !placed && !joins && !observes
     }
 
-    /// What the metadata group should be told about the move of a group, if anything; `takes` says whether the node that
-    /// a replica comes to can still take it, `is_dead` whether a replica counts as dead.
+    /// Returns the command that advances the group's move, if any. `takes` returns whether the target node can still accept the new
+    /// replica, and `is_dead` whether a replica counts as dead.
     pub fn tend(
         &self,
         group: Group<'_>,
@@ -149,7 +142,7 @@ impl Cluster {
         in_vain.then_some(Command::CancelMove { id })
     }
 
-    /// The node of a dead replica without which a removal could go on that cannot as it is.
+    /// Returns the node of a dead replica whose removal would unblock a stalled removal.
     fn dead_weight(&self, group: Group<'_>, under_way: &Move, is_dead: impl Fn(Seat) -> bool) -> Option<NodeId> {
         let voters = &group.members.voters;
         let gone = under_way.remove.filter(|gone| voters.contains(&gone.replica))?;
@@ -162,7 +155,7 @@ impl Cluster {
         others.find(helps).map(|seat| seat.node)
     }
 
-    /// Whether the members are those that a move is for. Once they are, they stay so until it has ended.
+    /// Returns whether the membership matches the goal of the move. Once it does, it stays that way until the move ends.
     fn is_carried_out(&self, members: &Members, under_way: &Move) -> bool {
         !members.is_joint()
             && under_way.add.is_none_or(|seat| members.voters.contains(&seat.replica))
@@ -181,15 +174,15 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// A group that does what its leader is told, at once.
+    /// A simulated group that executes each step of its leader immediately.
     struct World {
         cluster: Cluster,
         shard: ShardId,
         members: Members,
         leader: ReplicaId,
-        /// The target of the move takes it.
+        /// Whether the target node of the move accepts the new replica.
         takes: bool,
-        /// Replicas whose nodes are gone.
+        /// The replicas on dead nodes.
         dead: BTreeSet<ReplicaId>,
     }
 
@@ -210,7 +203,7 @@ mod tests {
             assert!(matches!(applied, crate::cluster::Applied::Began { .. }), "{applied:?}");
         }
 
-        /// One step of the leader and one word to the cluster. What was done, in words; none at rest.
+        /// Runs one leader step and applies one metadata command. Returns a description, or `None` if there was nothing to do.
         fn go(&mut self) -> Option<String> {
             let cluster = self.cluster.clone();
             let (caught_up, takes) = (self.caught_up(), self.takes);
@@ -226,7 +219,7 @@ mod tests {
             Group { shard: self.shard, leader: self.leader, members: &self.members, caught_up }
         }
 
-        /// The replica of the shard on one of its nodes.
+        /// Returns the node and replica id of the shard's `nth` replica.
         fn replica(&self, nth: usize) -> (u64, ReplicaId) {
             let placement = self.cluster.placement(self.shard).unwrap();
             let (node, replica) = placement.replicas.iter().nth(nth).unwrap();
@@ -241,7 +234,7 @@ mod tests {
             voters.iter().filter(|id| self.answers(**id)).count() > voters.len() / 2
         }
 
-        /// A node goes, unless that would take the majority of its group or of what a widened move leaves of it.
+        /// Kills a replica, unless the group would lose its majority, now or after an extended removal.
         fn kill(&mut self, id: ReplicaId) {
             self.dead.insert(id);
             let widened = self.cluster.moves().get(&self.shard).is_some_and(|under_way| under_way.also.is_some());
@@ -254,7 +247,7 @@ mod tests {
             }
         }
 
-        /// Everybody follows closely, but for those that have gone and, where the target does not take it, learners.
+        /// Returns the responsive followers. Learners are excluded if the target node does not accept the replica.
         fn caught_up(&self) -> BTreeSet<ReplicaId> {
             let follows = |id: &ReplicaId| {
                 *id != self.leader && self.answers(*id) && (self.takes || !self.members.learners.contains(id))
@@ -262,7 +255,7 @@ mod tests {
             self.members.all().into_iter().filter(follows).collect()
         }
 
-        /// One step of a leader that looks at this state.
+        /// Runs one step of a leader that sees `state`.
         fn act(&mut self, state: &Cluster) -> Step {
             let caught_up = self.caught_up();
             let step = state.next_step(self.group(&caught_up));
@@ -273,15 +266,15 @@ mod tests {
                     assert!(self.members.learners.remove(&id));
                 }
                 Step::Replace { add, remove } => {
-                    assert_ne!(remove, Some(self.leader), "a leader never removes itself");
+                    assert_ne!(remove, Some(self.leader), "a leader must not remove itself");
                     if let Some(id) = add {
-                        assert!(self.members.learners.remove(&id), "only a learner becomes a voter");
+                        assert!(self.members.learners.remove(&id), "only a learner can be promoted");
                         self.members.voters.insert(id);
                     }
                     if let Some(id) = remove {
                         assert!(self.members.voters.remove(&id));
                     }
-                    assert!(self.has_majority(&self.members.voters), "a majority is there");
+                    assert!(self.has_majority(&self.members.voters), "the voters must have a live majority");
                 }
                 Step::HandOver => {
                     let able = self.members.voters.iter().find(|id| caught_up.contains(id));
@@ -296,7 +289,7 @@ mod tests {
             let mut done = Vec::new();
             while let Some(step) = self.go() {
                 done.push(step);
-                assert!(done.len() < 30, "it does not come to rest: {done:?}");
+                assert!(done.len() < 30, "the membership does not converge: {done:?}");
             }
             let wanted = self.cluster.wanted(self.shard).unwrap();
             assert_eq!(self.members, Members::of(wanted.voters, wanted.learners), "{done:?}");
@@ -306,17 +299,17 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_replaced_by_one_that_followed_first() {
+    fn a_replacement_replica_joins_as_a_learner_first() {
         let mut world = World::new(4, 3, SHARD);
         let holders: Vec<u64> = world.cluster.placement(SHARD).unwrap().replicas.keys().map(|node| node.0).collect();
         let spare = (1..=4).find(|node| !holders.contains(node)).unwrap();
         world.begin(Some(spare), Some(holders[1]));
         let done = world.settle();
-        assert_eq!(done.len(), 4, "learner, confirmation, change, end: {done:?}");
+        assert_eq!(done.len(), 4, "expected add learner, confirm, change voters, end: {done:?}");
     }
 
     #[test]
-    fn a_leader_that_is_to_go_hands_over_first() {
+    fn a_leader_transfers_leadership_before_it_is_removed() {
         let mut world = World::new(4, 3, SHARD);
         let placement = world.cluster.placement(SHARD).unwrap().replicas.clone();
         let (node, _) = placement.iter().find(|(_, replica)| **replica == world.leader).unwrap();
@@ -326,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_replica_votes_beside_its_heir_for_a_while() {
+    fn a_sole_voter_promotes_its_replacement_before_it_is_removed() {
         let mut world = World::new(2, 1, SHARD);
         let from = world.cluster.placement(SHARD).unwrap().replicas.keys().next().unwrap().0;
         world.begin(Some(3 - from), Some(from));
@@ -335,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_to_a_node_that_cannot_take_it_is_given_up_and_its_learner_goes() {
+    fn a_move_is_cancelled_and_its_learner_removed_if_the_target_cannot_accept_it() {
         let mut world = World::new(4, 3, SHARD);
         let holders = world.cluster.placement(SHARD).unwrap().replicas.clone();
         let spare = (1..=4).find(|node| !holders.contains_key(&NodeId(*node))).unwrap();
@@ -347,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_that_another_death_holds_up_takes_the_dead_replica_along() {
+    fn a_removal_blocked_by_a_dead_replica_is_extended_to_it() {
         for leader in 0..2 {
             let mut world = World::new(3, 3, SHARD);
             let ((goes, _), (_, dead)) = (world.replica(1), world.replica(2));
@@ -362,18 +355,18 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_is_not_confirmed_without_a_majority_of_those_that_stay_and_given_up_for_a_dead_one() {
+    fn an_unconfirmed_removal_waits_for_a_majority_and_is_cancelled_if_another_replica_is_dead() {
         let mut world = World::new(3, 3, SHARD);
         let ((goes, _), (_, silent)) = (world.replica(1), world.replica(2));
         world.begin(None, Some(goes));
         let caught_up: BTreeSet<ReplicaId> = world.caught_up().into_iter().filter(|id| *id != silent).collect();
         let tend = |dead: bool| world.cluster.tend(world.group(&caught_up), |_| true, |_| dead);
-        assert_eq!(tend(false), None, "it may come back");
+        assert_eq!(tend(false), None, "the replica may recover");
         assert!(matches!(tend(true), Some(Command::CancelMove { .. })));
     }
 
     #[test]
-    fn a_leader_that_has_not_heard_of_the_dead_replica_does_nothing_that_must_be_undone() {
+    fn a_leader_that_missed_the_extension_of_a_removal_makes_no_change_that_must_be_undone() {
         let mut world = World::new(3, 3, SHARD);
         let ((goes, _), (_, dead)) = (world.replica(1), world.replica(2));
         world.begin(None, Some(goes));
@@ -384,11 +377,11 @@ mod tests {
         world.dead.clear();
         assert_eq!(world.act(&before), Step::Replace { add: None, remove: Some(world.replica(1).1) });
         world.settle();
-        assert_eq!(world.members.voters.len(), 1, "who goes, goes for good");
+        assert_eq!(world.members.voters.len(), 1, "a removal must be permanent");
     }
 
     #[test]
-    fn every_node_that_joins_observes_and_one_whose_store_was_replaced_does_so_anew() {
+    fn a_new_node_gets_an_observer_and_a_replaced_data_directory_gets_a_new_one() {
         let mut world = World::new(3, 3, ShardId::METADATA);
         let join = Command::AddNode {
             node: NodeId(9),
@@ -412,7 +405,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn whatever_leaders_do_that_look_at_older_states_the_newest_puts_it_right(
+        fn membership_converges_after_leaders_act_on_stale_state(
             moves in proptest::collection::vec(
                 (1_u64..=5, 1_u64..=5, any::<bool>(), 0_usize..6, any::<prop::sample::Index>(), 0_usize..4),
                 1..8,
@@ -441,7 +434,7 @@ mod tests {
         }
 
         #[test]
-        fn removals_end_whoever_dies_meanwhile_and_whatever_state_leaders_look_at(
+        fn removals_finish_despite_failures_and_stale_state(
             copies in prop_oneof![Just(3_usize), Just(5)],
             steps in proptest::collection::vec((0_u8..5, any::<prop::sample::Index>()), 1..40),
         ) {

@@ -1,3 +1,5 @@
+//! Tests of the cluster state machine, and helpers shared by its test modules.
+
 mod escalation;
 mod membership;
 mod world;
@@ -33,12 +35,12 @@ pub(super) fn apply(cluster: &mut Cluster, command: &Command) -> Applied {
 
 fn refused(cluster: &mut Cluster, command: &Command) -> CommandRefusal {
     let before = cluster.clone();
-    let Applied::Refused { why } = apply(cluster, command) else { panic!("it was taken") };
-    assert_eq!(Cluster { applied: before.applied, ..cluster.clone() }, before, "a refusal changes nothing");
+    let Applied::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
+    assert_eq!(Cluster { applied: before.applied, ..cluster.clone() }, before, "a rejected command must not change the state");
     why
 }
 
-/// A cluster of so many nodes, and four shards in so many copies.
+/// Returns a cluster of `nodes` nodes with four shards of `copies` replicas each.
 pub(super) fn placed_on(nodes: u64, copies: usize) -> Cluster {
     let mut cluster = Cluster::default();
     apply(&mut cluster, &form(nodes));
@@ -57,14 +59,14 @@ fn a_cluster_is_formed_once_and_placed() {
     let cluster = placed();
     assert_eq!(cluster.members().len(), 3);
     assert_eq!(cluster.shards().shards.len(), 4);
-    assert_eq!(cluster.replica_ids().highest(), ReplicaId(15), "three of the metadata group, twelve of shards");
+    assert_eq!(cluster.replica_ids().highest(), ReplicaId(15), "three metadata replicas and twelve shard replicas");
     let mut cluster = cluster;
     assert_eq!(apply(&mut cluster, &form(3)), Applied::Nothing);
     assert!(matches!(refused(&mut cluster, &form(2)), CommandRefusal::OtherCluster { .. }));
 }
 
 #[test]
-fn a_leaders_first_entry_and_a_repeated_entry_change_nothing() {
+fn empty_and_duplicate_entries_are_no_ops() {
     let mut cluster = Cluster::default();
     assert_eq!(cluster.apply(Index(1), &[]).unwrap(), Applied::Nothing);
     assert_eq!(cluster.apply(Index(1), &form(3).encode()).unwrap(), Applied::Nothing);
@@ -72,7 +74,7 @@ fn a_leaders_first_entry_and_a_repeated_entry_change_nothing() {
 }
 
 #[test]
-fn members_that_do_not_make_the_cluster_are_refused() {
+fn invalid_initial_members_are_rejected() {
     let mut cluster = Cluster::default();
     let Command::Form { members, highest_replica, .. } = form(3) else { panic!() };
     let other = Command::Form { cluster: ClusterId(1), members, highest_replica };
@@ -81,7 +83,7 @@ fn members_that_do_not_make_the_cluster_are_refused() {
 }
 
 #[test]
-fn first_maps_that_do_not_fit_are_refused() {
+fn invalid_initial_shard_maps_are_rejected() {
     let good = placed().shards().clone();
     let map = good.clone();
     assert_eq!(refused(&mut Cluster::default(), &Command::PlaceShards { map }), CommandRefusal::NotFormed);
@@ -109,17 +111,17 @@ fn shards_are_placed_once() {
 }
 
 #[test]
-fn another_version_is_named() {
+fn an_unsupported_encoding_version_is_reported() {
     let error = Cluster::default().apply(Index(1), &[0x92, NEWEST + 1, 0xc0]).unwrap_err();
     assert!(matches!(error, ClusterError::Version { version: 7, .. }));
-    assert!(error.to_string().contains("start a newer one"), "{error}");
+    assert!(error.to_string().contains("upgrade this node"), "{error}");
     assert_eq!(error.class(), Class::Fatal);
     let error = Cluster::decode(&[0x92, 1, 0xc0]).unwrap_err();
     assert!(error.to_string().contains("never released"), "{error}");
 }
 
 #[test]
-fn a_snapshot_comes_back_as_it_was() {
+fn a_snapshot_round_trips() {
     for cluster in [Cluster::default(), placed()] {
         assert_eq!(Cluster::decode(&cluster.encode()).unwrap(), cluster);
     }
@@ -129,7 +131,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn commands_come_back_as_they_were(count in 1..6u64, shards in 1..20u32, number: u64, text in "\\PC{0,20}") {
+    fn commands_round_trip(count in 1..6u64, shards in 1..20u32, number: u64, text in "\\PC{0,20}") {
         let nodes = members(count).into_keys().collect();
         let map = plan_initial(&nodes, shards, 3, &mut ReplicaIds::after(ReplicaId(count)));
         let (node, id, store) = (NodeId(number), MoveId(number), StoreId(u128::from(number) << 64 | 1));
@@ -168,7 +170,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bytes_never_panic(at: prop::sample::Index, bit in 0..8u8) {
+    fn a_corrupt_snapshot_never_causes_a_panic(at: prop::sample::Index, bit in 0..8u8) {
         let mut bytes = membership::busy().encode();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;

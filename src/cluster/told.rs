@@ -1,4 +1,4 @@
-//! Commands in words, for the log and for the audit.
+//! Human-readable descriptions of commands, for the server log and the audit log.
 
 use std::fmt;
 
@@ -9,23 +9,23 @@ use crate::id::{NodeId, ShardId};
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Form { members, .. } => write!(f, "a cluster of {} nodes is formed", members.len()),
-            Self::PlaceShards { .. } => f.write_str("the shards are placed"),
+            Self::Form { members, .. } => write!(f, "form a cluster of {} nodes", members.len()),
+            Self::PlaceShards { .. } => f.write_str("place the shards"),
             Self::BeginMove { shard, add, remove, .. } => replica_moves(f, *shard, *add, *remove),
-            Self::ConfirmMove { id } => write!(f, "move {id} is confirmed"),
-            Self::EndMove { id } => write!(f, "move {id} has ended"),
-            Self::CancelMove { id } => write!(f, "move {id} is given up"),
-            Self::WidenMove { id, remove } => write!(f, "move {id} also takes the replica of node {remove}"),
-            Self::AddNode { node, address, .. } => write!(f, "node {node} at {address} is added"),
-            Self::DrainNode { node } => write!(f, "node {node} is to be emptied"),
-            Self::UndrainNode { node } => write!(f, "node {node} is not to be emptied any more"),
-            Self::RemoveNode { node } => write!(f, "node {node} is removed"),
-            Self::ReplaceStore { node, .. } => write!(f, "node {node} has another data folder"),
-            Self::SetReplication { copies } => write!(f, "every shard is to have {copies} copies"),
-            Self::RaiseLevel { level } => write!(f, "the level of the cluster is {level}"),
+            Self::ConfirmMove { id } => write!(f, "confirm move {id}"),
+            Self::EndMove { id } => write!(f, "finish move {id}"),
+            Self::CancelMove { id } => write!(f, "cancel move {id}"),
+            Self::WidenMove { id, remove } => write!(f, "extend move {id} to also remove the replica on node {remove}"),
+            Self::AddNode { node, address, .. } => write!(f, "add node {node} at {address}"),
+            Self::DrainNode { node } => write!(f, "drain node {node}"),
+            Self::UndrainNode { node } => write!(f, "stop draining node {node}"),
+            Self::RemoveNode { node } => write!(f, "remove node {node}"),
+            Self::ReplaceStore { node, .. } => write!(f, "replace the data directory of node {node}"),
+            Self::SetReplication { copies } => write!(f, "set the replication factor to {copies}"),
+            Self::RaiseLevel { level } => write!(f, "raise the cluster version to {level}"),
             Self::CreateToken { token, .. } => token_made(f, token),
-            Self::RevokeToken { name } => write!(f, "the token {name} is revoked"),
-            Self::SetTenant { tenant, limits: None } => write!(f, "the tenant {tenant} has no limits of its own"),
+            Self::RevokeToken { name } => write!(f, "revoke token {name}"),
+            Self::SetTenant { tenant, limits: None } => write!(f, "reset tenant {tenant} to the default limits"),
             Self::SetTenant { tenant, limits: Some(limits) } => tenant_limited(f, tenant, *limits),
         }
     }
@@ -38,29 +38,29 @@ fn replica_moves(
     remove: Option<NodeId>,
 ) -> fmt::Result {
     match (add, remove) {
-        (Some(to), Some(from)) if to != from => write!(f, "a replica of {shard} moves from node {from} to node {to}"),
-        (Some(to), Some(_)) => write!(f, "the replica of {shard} on node {to} is made anew"),
-        (Some(to), None) => write!(f, "node {to} gets a replica of {shard}"),
-        (None, Some(from)) => write!(f, "node {from} gives up its replica of {shard}"),
-        (None, None) => write!(f, "no replica of {shard} moves"),
+        (Some(to), Some(from)) if to != from => write!(f, "move a replica of {shard} from node {from} to node {to}"),
+        (Some(to), Some(_)) => write!(f, "rebuild the replica of {shard} on node {to}"),
+        (Some(to), None) => write!(f, "add a replica of {shard} on node {to}"),
+        (None, Some(from)) => write!(f, "remove the replica of {shard} from node {from}"),
+        (None, None) => write!(f, "move no replica of {shard}"),
     }
 }
 
 fn token_made(f: &mut fmt::Formatter<'_>, Token { name, grant, .. }: &Token) -> fmt::Result {
     let Grant { roles, tenants, matchers } = grant;
     let roles: Vec<&str> = roles.iter().map(|role| role.as_str()).collect();
-    write!(f, "the token {name} is given out for {}", roles.join(", "))?;
+    write!(f, "create token {name} with roles {}", roles.join(", "))?;
     if !tenants.is_empty() {
-        write!(f, ", with the records of {}", tenants.iter().map(String::as_str).collect::<Vec<_>>().join(", "))?;
+        write!(f, " for tenants {}", tenants.iter().map(String::as_str).collect::<Vec<_>>().join(", "))?;
     }
-    if matchers.is_empty() { Ok(()) } else { f.write_str(", with some streams alone") }
+    if matchers.is_empty() { Ok(()) } else { f.write_str(", limited to some streams") }
 }
 
 fn tenant_limited(f: &mut fmt::Formatter<'_>, tenant: &str, limits: TenantLimits) -> fmt::Result {
     let TenantLimits { rate_bytes, burst_bytes, streams, queries, tails, retention_seconds } = limits;
     let known = [
-        (rate_bytes, "bytes a second"),
-        (burst_bytes, "bytes at once"),
+        (rate_bytes, "bytes per second"),
+        (burst_bytes, "bytes per burst"),
         (streams, "streams"),
         (queries, "queries"),
         (tails, "tails"),
@@ -68,7 +68,7 @@ fn tenant_limited(f: &mut fmt::Formatter<'_>, tenant: &str, limits: TenantLimits
     ];
     let known: Vec<String> =
         known.into_iter().filter_map(|(limit, what)| limit.map(|limit| format!("{limit} {what}"))).collect();
-    write!(f, "the tenant {tenant} is limited to {}", known.join(", "))
+    write!(f, "limit tenant {tenant} to {}", known.join(", "))
 }
 
 #[cfg(test)]
@@ -77,18 +77,18 @@ mod tests {
     use crate::access::{Role, TokenHash};
 
     #[test]
-    fn a_token_is_told_by_its_name_and_what_it_allows() {
+    fn a_token_is_described_by_its_name_and_permissions() {
         let grant =
             Grant { roles: [Role::Write, Role::Read].into(), tenants: ["acme".into()].into(), matchers: vec![] };
         let token = Token { name: "ci".into(), grant, created: 0, expires: None };
         let told = Command::CreateToken { hash: TokenHash([7; 32]), token }.to_string();
-        assert_eq!(told, "the token ci is given out for write, read, with the records of acme");
+        assert_eq!(told, "create token ci with roles write, read for tenants acme");
     }
 
     #[test]
-    fn a_limit_is_told_alone() {
+    fn only_the_limits_that_are_set_are_described() {
         let limits = Some(TenantLimits { tails: Some(2), ..TenantLimits::default() });
         let told = Command::SetTenant { tenant: "acme".into(), limits }.to_string();
-        assert_eq!(told, "the tenant acme is limited to 2 tails");
+        assert_eq!(told, "limit tenant acme to 2 tails");
     }
 }

@@ -1,7 +1,6 @@
-//! Where replicas live: which nodes hold a copy of each shard, which of them should lead it, and which replica should
-//! move where.
+//! Replica placement: which nodes hold each shard, which of them should lead it, and which replicas should move.
 //!
-//! Pure arithmetic on maps. It does not know how a plan is carried out, nor how a map is agreed upon.
+//! This module contains only pure functions over maps. It does not execute plans or replicate the shard map.
 
 mod moves;
 mod plan;
@@ -19,59 +18,50 @@ use crate::limits;
 pub use moves::{MemberState, Move, MoveId, MoveReason, Seat, Wish};
 pub use plan::{Desired, NodeView, Observed, ShardView, plan_moves};
 
-/// The replicas of one shard that vote.
+/// The voting replicas of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The shard.
     pub shard: ShardId,
-    /// Its replicas by the node that holds them.
+    /// The replica on each node.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
 }
 
-/// Where every shard lives. Shards are numbered from 0 without a gap.
+/// The placement of every shard. Shards are numbered consecutively from 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMap {
-    /// Its version; 0 is the empty map before the first placement.
+    /// The version of the map. Epoch 0 is the empty map before the first placement.
     pub epoch: Epoch,
-    /// One placement per shard, in order of their ids.
+    /// One placement per shard, ordered by shard id.
     pub shards: Vec<Placement>,
 }
 
-/// What is wrong with a shard map.
+/// The error for an invalid shard map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// There are no shards, or more than `SHARDS_MAX`.
-    #[error("{shards} shards are not between 1 and {}", limits::SHARDS_MAX)]
+    #[error("the shard count {shards} is not between 1 and {}", limits::SHARDS_MAX)]
     Shards {
-        /// How many there are.
         shards: usize,
     },
     /// Shards are not numbered from 0 in order.
-    #[error("{shard} is not where it belongs in the shard map")]
+    #[error("{shard} is out of order in the shard map")]
     OutOfOrder {
-        /// The shard.
         shard: ShardId,
     },
-    /// A shard has no replica.
     #[error("{shard} has no replica")]
     Nowhere {
-        /// The shard.
         shard: ShardId,
     },
     /// A node or replica id is zero, or a replica id is used twice.
-    #[error("{shard} names replica {replica} on node {node}, which is zero or taken")]
+    #[error("{shard} has replica {replica} on node {node}, but an id is zero or the replica id is already used")]
     Id {
-        /// The shard.
         shard: ShardId,
-        /// The node.
         node: NodeId,
-        /// The replica.
         replica: ReplicaId,
     },
 }
 
 impl PlacementError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Shards { .. } | Self::OutOfOrder { .. } | Self::Nowhere { .. } | Self::Id { .. } => Class::Refuse,
@@ -80,21 +70,19 @@ impl PlacementError {
 }
 
 impl ShardMap {
-    /// The placement of a shard.
     pub fn placement(&self, shard: ShardId) -> Option<&Placement> {
         self.shards.get(usize::try_from(shard.0).ok()?).filter(|placement| placement.shard == shard)
     }
 
-    /// The replica of a shard on a node.
     pub fn replica(&self, shard: ShardId, node: NodeId) -> Option<ReplicaId> {
         self.placement(shard)?.replicas.get(&node).copied()
     }
 
-    /// The node that should lead each shard, so that no node leads two more than another if replicas allow it. Nodes of
-    /// `without` are given none; a shard that only they hold has no preferred leader.
+    /// Returns the preferred leader of each shard, such that leader counts differ by at most one if the placement allows it. Nodes in
+    /// `without` lead nothing, and a shard held only by them has no preferred leader.
     ///
-    /// Each shard in turn takes that of its nodes which leads the fewest so far, the lower id first. Then a node that
-    /// leads too many passes one on, along a chain of nodes that each pass one on to the next.
+    /// First, each shard picks its node with the fewest leaderships so far, breaking ties by lowest id. Then overloaded nodes shed
+    /// leaderships along chains of transfers (augmenting paths).
     pub fn preferred_leaders(&self, without: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
         let nodes = self.shards.iter().flat_map(|placement| able(placement, without));
         let mut leads: BTreeMap<NodeId, usize> = nodes.map(|node| (*node, 0)).collect();
@@ -105,7 +93,7 @@ impl ShardMap {
                 preferred.insert(placement.shard, *node);
             }
         }
-        // Each round makes the counts more even, so there are at most as many as shards.
+        // Each round makes the counts more even, so the number of shards bounds the rounds.
         for _ in 0..self.shards.len() {
             let uneven = leads.keys().find_map(|from| self.chain(*from, &leads, &preferred));
             let Some(chain) = uneven else { break };
@@ -118,7 +106,7 @@ impl ShardMap {
         preferred
     }
 
-    /// The shortest chain that takes a leadership from a node and ends at one that leads at least two fewer.
+    /// Finds the shortest chain of transfers from `from` to a node that leads at least two fewer shards.
     fn chain(
         &self,
         from: NodeId,
@@ -149,10 +137,7 @@ impl ShardMap {
         None
     }
 
-    /// Checks a map that came from outside this room.
-    ///
-    /// # Errors
-    /// Says what is wrong with it first.
+    /// Validates a map from outside this module, and returns the first problem found.
     pub fn check(&self) -> Result<(), PlacementError> {
         let shards = self.shards.len();
         if shards == 0 || shards > limits::SHARDS_MAX as usize {
@@ -176,47 +161,47 @@ impl ShardMap {
         Ok(())
     }
 
-    /// The highest replica id in the map; zero if there is none.
+    /// Returns the highest replica id in the map, or zero if it is empty.
     pub fn highest_replica(&self) -> ReplicaId {
         let ids = self.shards.iter().flat_map(|placement| placement.replicas.values());
         ids.copied().max().unwrap_or_default()
     }
 }
 
-/// The nodes of a shard that may lead it.
+/// Returns the nodes that may lead a shard.
 fn able<'a>(placement: &'a Placement, without: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a NodeId> {
     placement.replicas.keys().filter(|node| !without.contains(node))
 }
 
-/// Gives out replica ids, each once.
+/// An allocator of unique replica ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaIds {
     highest: ReplicaId,
 }
 
 impl ReplicaIds {
-    /// Continues after the highest id ever given out.
+    /// Creates an allocator that continues after `highest`.
     pub fn after(highest: ReplicaId) -> Self {
         Self { highest }
     }
 
-    /// The highest id given out so far; zero if there is none.
+    /// Returns the highest id allocated so far, or zero if there is none.
     pub fn highest(&self) -> ReplicaId {
         self.highest
     }
 
-    /// The next id.
+    /// Allocates the next id.
     pub fn draw(&mut self) -> ReplicaId {
-        self.highest = ReplicaId(self.highest.0.checked_add(1).expect("2^64 replicas are never made"));
+        self.highest = ReplicaId(self.highest.0.checked_add(1).expect("replica ids cannot overflow u64"));
         self.highest
     }
 }
 
-/// Places the shards of a new cluster: `copies` of each, or one per node where there are fewer nodes, dealt out so that
-/// no node holds two more than another. The result has epoch 1.
+/// Places the shards of a new cluster round-robin, so that replica counts per node differ by at most one. Each shard gets `copies`
+/// replicas, or one per node if there are fewer nodes. The result has epoch 1.
 ///
 /// # Panics
-/// Without nodes, shards or copies, or with more than the limits allow: configuration is checked before.
+/// Panics if there are no nodes, shards or replicas, or more than the limits allow. The configuration is validated beforehand.
 pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, copies: usize, ids: &mut ReplicaIds) -> ShardMap {
     assert!(!nodes.is_empty() && nodes.len() <= limits::NODES_MAX && !nodes.contains(&NodeId(0)));
     assert!((1..=limits::SHARDS_MAX).contains(&shards) && copies > 0);
@@ -228,20 +213,18 @@ pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, copies: usize, ids: &
     ShardMap { epoch: Epoch(1), shards: (0..shards).map(place).collect() }
 }
 
-/// A leadership that should move.
+/// A planned leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Transfer {
-    /// The shard.
     pub shard: ShardId,
-    /// Who leads it.
     pub from: NodeId,
-    /// Who should.
     pub to: NodeId,
 }
 
-/// Leaderships to move so that they are spread again; at most `LEADER_TRANSFERS_MAX` of them, the rest comes when these
-/// are done. `observed` is who leads now; `ready` are nodes that live and have caught up, only they are given more;
-/// `draining` are nodes that give up what they lead and are never given any.
+/// Returns the leadership transfers that rebalance leaders, at most `LEADER_TRANSFERS_MAX` per call.
+///
+/// `observed` holds the current leaders. Only nodes in `ready`, which are live and caught up, receive leaderships. Nodes in `draining` give
+/// up their leaderships and receive none.
 pub fn plan_leaders(
     map: &ShardMap,
     observed: &BTreeMap<ShardId, NodeId>,

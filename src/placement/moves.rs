@@ -1,5 +1,5 @@
-//! Moves: one replica that comes, one that goes, or one in place of another. A wish is what the plan asks for; a move is
-//! what the cluster has agreed on and is under way. How one is carried out is not known here.
+//! Replica moves. A move adds a replica, removes one, or replaces one with another. A [`Wish`] is a move that the planner proposes, and a
+//! [`Move`] is one that the cluster has committed and is executing. This module does not execute moves.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Placement;
 use crate::id::{NodeId, ReplicaId, ShardId};
 
-/// A move. Given out once and never again.
+/// The id of a move. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MoveId(pub u64);
@@ -23,20 +23,18 @@ impl fmt::Display for MoveId {
 /// A replica and the node that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seat {
-    /// The node.
     pub node: NodeId,
-    /// The replica.
     pub replica: ReplicaId,
 }
 
-/// How far a node belongs to the cluster.
+/// The membership state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberState {
-    /// It holds replicas and is given more.
+    /// The node can hold replicas and receive new ones.
     Active,
-    /// It is to be emptied: it is given nothing, and what it holds moves away.
+    /// The node receives no new replicas, and its existing ones are moved away.
     Draining,
-    /// It was removed. Its id is not given out again.
+    /// The node was removed. Its id is never reused.
     Removed,
 }
 
@@ -50,20 +48,20 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// What a move is for.
+/// The reason for a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MoveReason {
-    /// The replica's node, or the store it was on, is gone.
+    /// The replica's node or data directory is lost.
     Rehome,
-    /// The replica's node is to be emptied.
+    /// The replica's node is draining.
     Drain,
-    /// Nodes hold unequal shares, or zones do.
+    /// Replicas are unevenly spread over nodes or zones.
     Rebalance,
-    /// An operator asked for it.
+    /// An operator requested the move.
     Requested,
-    /// The shard has too few copies or too many.
+    /// The shard has too few or too many replicas.
     Replication,
-    /// The replica's node has spent the restarts it allows one replica.
+    /// The replica has exhausted its restart budget.
     GivenUp,
 }
 
@@ -80,38 +78,33 @@ impl fmt::Display for MoveReason {
     }
 }
 
-/// A move under way. The placement of its shard stays as it was until the move has ended: a replica that joins is only
-/// named here.
+/// A move in progress. The shard's placement does not change until the move ends, so the joining replica is recorded only here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// Which it is.
     pub id: MoveId,
-    /// The shard.
     pub shard: ShardId,
-    /// The replica that joins; `None` where one goes without another.
+    /// The joining replica, or `None` for a pure removal.
     pub add: Option<Seat>,
-    /// The replica that goes; `None` where one comes beside the others.
+    /// The leaving replica, or `None` for a pure addition.
     pub remove: Option<Seat>,
-    /// What for.
     pub why: MoveReason,
-    /// Whether the members of the group may change: the replica that joins has caught up. Until then the move can be
-    /// given up.
+    /// Whether the joining replica has caught up, so the group may change its voters. Only an unconfirmed move can be cancelled.
     pub confirmed: bool,
-    /// A dead replica that goes as well: a group that stays could not let the other go without leaving its majority behind.
-    /// Only of a confirmed move that adds none.
+    /// A dead replica that is removed as well, because the remaining voters would otherwise have no live majority. Set only on a confirmed
+    /// move that adds no replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub also: Option<Seat>,
 }
 
 impl Move {
-    /// The replicas that go.
+    /// Returns the replicas that this move removes.
     pub fn leaving(&self) -> impl Iterator<Item = Seat> {
         self.remove.into_iter().chain(self.also)
     }
 
-    /// Where the replicas are once it has ended.
+    /// Applies the move to `replicas`.
     pub fn carry_out(&self, replicas: &mut BTreeMap<NodeId, ReplicaId>) {
-        // First those that go: one may be on the node that the other comes to.
+        // Remove first, because the joining replica may be on the same node as a leaving one.
         for gone in self.leaving() {
             replicas.remove(&gone.node);
         }
@@ -120,12 +113,12 @@ impl Move {
         }
     }
 
-    /// Whether a replica comes to this node or goes from it.
+    /// Returns whether the move adds or removes a replica on `node`.
     pub fn involves(&self, node: NodeId) -> bool {
         self.add.into_iter().chain(self.leaving()).any(|seat| seat.node == node)
     }
 
-    /// The placement of its shard once it has ended.
+    /// Returns the shard's placement after the move.
     pub fn outcome(&self, placement: &Placement) -> Placement {
         let mut after = placement.clone();
         self.carry_out(&mut after.replicas);
@@ -133,15 +126,13 @@ impl Move {
     }
 }
 
-/// A move that should begin.
+/// A move that the planner proposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wish {
-    /// The shard.
     pub shard: ShardId,
-    /// Where a replica should come.
+    /// The node that gains a replica.
     pub add: Option<NodeId>,
-    /// Where one should go; the same node as `add` where its store was lost.
+    /// The node that loses a replica. May equal `add` if the node's data directory was lost.
     pub remove: Option<NodeId>,
-    /// What for.
     pub why: MoveReason,
 }

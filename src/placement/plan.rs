@@ -1,19 +1,19 @@
-//! Which moves should begin: what is observed and what is desired in, wishes out. The same wishes for the same facts on
-//! every node, so that whoever leads next goes on where another left off.
+//! The move planner: compares the observed state with the desired state and proposes moves. It is deterministic, so a new metadata leader
+//! continues where the previous one stopped.
 //!
-//! One concern per shard and step, the first that applies:
+//! Each round handles one problem per shard, the first that applies:
 //!
-//! 1. a replica is dead: its store is lost, its node was removed or has been gone for the grace period, or has spent the
-//!    restarts that it allows the replica;
-//! 2. a replica is on a node that drains;
-//! 3. there are too few copies or too many;
-//! 4. the nodes hold unequal shares; only while no shard has any of the concerns above (see `rebalance`).
+//! 1. A replica is dead: its data directory is lost, its node was removed or has been unreachable for the grace period, or it has exhausted
+//!    its restart budget.
+//! 2. A replica is on a draining node.
+//! 3. The shard has too few or too many replicas.
+//! 4. The nodes are unbalanced. This applies only if no shard has any of the problems above (see `rebalance`).
 //!
-//! A shard without a live majority of its voters is left alone: no change of its members could be committed. So is one
-//! that has a move under way. Where no node can take a replica nothing is planned for it: it stays down. A shard is never
-//! left with fewer copies than desired in order to get rid of a dead one: the dead one may come back.
+//! The planner skips a shard that has no live majority, because no membership change could commit, and a shard that already has a move. If
+//! no node can take a replacement, a dead replica stays in place. A shard never drops below its replication factor just to remove a dead
+//! replica, because that replica may recover.
 //!
-//! It does not know how anything is observed, nor how a move is carried out.
+//! This module does not collect observations or execute moves.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,68 +22,65 @@ use super::{MemberState, Move, MoveReason, Placement, Seat, ShardMap, Wish};
 use crate::id::{NodeId, ReplicaId, ShardId};
 use crate::limits;
 
-/// A node as it is seen by the node that plans.
+/// A node as seen by the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeView {
-    /// How far it belongs to the cluster.
     pub state: MemberState,
-    /// For how many milliseconds it has not been heard; `None`: it lives.
+    /// How long the node has been unreachable, in milliseconds, or `None` if it is alive.
     pub gone_ms: Option<u64>,
-    /// Its zone; nodes without one share the empty zone.
+    /// Nodes without a zone share the empty zone.
     pub zone: String,
-    /// Whether its disk has room for more.
+    /// Whether the disk has enough free space for more data.
     pub has_room: bool,
-    /// Bytes it holds.
+    /// The bytes stored on the node.
     pub bytes: u64,
 }
 
-/// A group as it is seen by the node that plans.
+/// A Raft group as seen by the planner.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardView {
-    /// The node that leads it.
     pub leader: Option<NodeId>,
-    /// Bytes of one of its replicas.
+    /// The size of one replica.
     pub bytes: u64,
-    /// The replicas that take part in it.
+    /// The replicas that are responsive.
     pub live: BTreeSet<ReplicaId>,
-    /// The replicas whose nodes have spent the restarts they allow them.
+    /// The replicas that have exhausted their restart budget.
     pub given_up: BTreeSet<ReplicaId>,
 }
 
-/// What is.
+/// The observed state of the cluster.
 #[derive(Clone, Debug)]
 pub struct Observed<'a> {
-    /// The nodes. A node that holds replicas and is not among them counts as removed.
+    /// A node that holds replicas but is missing here counts as removed.
     pub nodes: BTreeMap<NodeId, NodeView>,
-    /// Where the shards live.
     pub map: &'a ShardMap,
-    /// Where the voters of the metadata group live.
+    /// The placement of the metadata group's voters.
     pub metadata: &'a Placement,
-    /// Replicas whose store is gone.
+    /// The replicas whose data directory is lost.
     pub lost: &'a BTreeSet<ReplicaId>,
-    /// Moves under way.
+    /// The moves in progress.
     pub moves: &'a BTreeMap<ShardId, Move>,
-    /// The groups. One that is not among them has no live majority.
+    /// A group that is missing here counts as having no live majority.
     pub shards: BTreeMap<ShardId, ShardView>,
 }
 
-/// What should be.
+/// The desired state of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Desired {
-    /// Copies of each shard.
+    /// The replication factor.
     pub copies: usize,
-    /// For how long a node may be gone before its replicas count as dead, in milliseconds.
+    /// How long a node may be unreachable before its replicas count as dead, in milliseconds.
     pub grace_ms: u64,
-    /// Whether shares are evened out.
+    /// Whether to rebalance replicas across nodes and zones.
     pub rebalance: bool,
-    /// How many replicas more than another a node must hold before one moves; at least 2, below that it would move back.
+    /// The difference in replica count between two nodes that triggers a move. At least 2, or the replica would move back.
     pub replicas_apart: usize,
-    /// By how many bytes a move must bring two nodes closer to each other.
+    /// The minimum by which a move must reduce the difference in bytes between two nodes.
     pub bytes_apart: u64,
 }
 
 impl Desired {
-    /// The copies and the grace period of a cluster, with the thresholds that fit everybody.
+    /// Creates the desired state with the default rebalancing thresholds.
     pub fn new(copies: usize, grace_ms: u64, rebalance: bool) -> Self {
         Self {
             copies,
@@ -95,15 +92,16 @@ impl Desired {
     }
 }
 
-/// The moves that should begin now: at most one for each shard, and together with those under way no more than
-/// `MOVES_MAX` in the cluster and `MOVES_PER_NODE_MAX` onto one node. Empty once nothing can be done any more.
+/// Returns the moves that should start now, at most one per shard. Together with the running moves, they stay within `MOVES_MAX` in total
+/// and `MOVES_PER_NODE_MAX` per target node. The result is empty if nothing can be improved.
 pub fn plan_moves(observed: &Observed<'_>, desired: &Desired) -> Vec<Wish> {
     let mut plan = Plan::new(observed, desired);
     let mut needs: Vec<(Need, &Placement)> = Vec::new();
     for placement in observed.placements().filter(|placement| !observed.moves.contains_key(&placement.shard)) {
         needs.extend(plan.needs(placement).into_iter().map(|need| (need, placement)));
     }
-    // Among equals the shard that can bear the least goes first, and before all the group that agrees on the moves.
+    // Within a priority, handle the group with the fewest spare voters first. On a tie, the metadata group comes first, because it commits
+    // the moves.
     needs.sort_by_key(|(need, placement)| {
         (need.rank(), plan.spare_voters(placement), placement.shard != ShardId::METADATA, placement.shard)
     });
@@ -120,7 +118,7 @@ pub fn plan_moves(observed: &Observed<'_>, desired: &Desired) -> Vec<Wish> {
 }
 
 impl MoveReason {
-    /// Whether the move puts something right that is wrong, rather than better what is well.
+    /// Returns whether the move fixes a problem, as opposed to optimizing a healthy shard.
     fn is_repair(self) -> bool {
         match self {
             Self::Rehome | Self::Drain | Self::Replication | Self::GivenUp => true,
@@ -130,13 +128,13 @@ impl MoveReason {
 }
 
 impl<'a> Observed<'a> {
-    /// All groups, the metadata group last.
+    /// Returns all placements, with the metadata group last.
     pub(super) fn placements(&self) -> impl Iterator<Item = &'a Placement> + use<'a> {
         self.map.shards.iter().chain([self.metadata])
     }
 }
 
-/// What is wrong with a shard.
+/// A problem with a shard's placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     Dead { node: NodeId, why: MoveReason },
@@ -146,7 +144,7 @@ enum Need {
 }
 
 impl Need {
-    /// Which concern it is; the lower goes first.
+    /// Returns the priority. Lower values are handled first.
     fn rank(self) -> u8 {
         match self {
             Self::Dead { .. } => 1,
@@ -156,17 +154,17 @@ impl Need {
     }
 }
 
-/// What a node holds once everything is done that is under way and wished.
+/// The load of a node once all running and proposed moves have finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
-    /// Replicas of shards; that of the metadata group is small and does not count.
+    /// The number of shard replicas. The metadata replica is small and is not counted.
     pub(super) replicas: usize,
     pub(super) bytes: u64,
-    /// Replicas on their way to it.
+    /// The number of replicas moving to the node.
     pub(super) joining: usize,
 }
 
-/// A plan in the making.
+/// A plan under construction.
 pub(super) struct Plan<'a> {
     pub(super) observed: &'a Observed<'a>,
     pub(super) desired: &'a Desired,
@@ -191,7 +189,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// Counts a move as done.
+    /// Updates the node loads as if a move had finished.
     fn shift(&mut self, shard: ShardId, add: Option<NodeId>, remove: Option<NodeId>) {
         let (replicas, bytes) = match self.observed.shards.get(&shard) {
             _ if shard == ShardId::METADATA => (0, 0),
@@ -216,18 +214,17 @@ impl<'a> Plan<'a> {
         self.wishes.push(wish);
     }
 
-    /// Whether another move may begin.
+    /// Returns whether another move may start.
     pub(super) fn has_slot(&self) -> bool {
         self.observed.moves.len() + self.wishes.len() < limits::MOVES_MAX
     }
 
-    /// Whether the shard has a move, under way or wished.
+    /// Returns whether the shard has a running or proposed move.
     pub(super) fn is_moving(&self, shard: ShardId) -> bool {
         self.observed.moves.contains_key(&shard) || self.wishes.iter().any(|wish| wish.shard == shard)
     }
 
-    /// What is wrong with a shard: of the first concern that applies all that there is, so that another dead replica can be
-    /// seen to where one cannot.
+    /// Returns all problems of the most urgent kind, so that if one dead replica cannot be replaced, another still can.
     fn needs(&self, placement: &Placement) -> Vec<Need> {
         let dead = |(node, replica): (&NodeId, &ReplicaId)| {
             let why = self.death(placement.shard, *node, *replica)?;
@@ -248,7 +245,7 @@ impl<'a> Plan<'a> {
         draining.or(wrong_number).into_iter().collect()
     }
 
-    /// Why a replica counts as dead; `None` where it does not.
+    /// Returns why a replica counts as dead, or `None` if it does not.
     fn death(&self, shard: ShardId, node: NodeId, replica: ReplicaId) -> Option<MoveReason> {
         let gone = self.observed.nodes.get(&node).is_none_or(|view| {
             view.state == MemberState::Removed || view.gone_ms.is_some_and(|gone| gone >= self.desired.grace_ms)
@@ -260,10 +257,10 @@ impl<'a> Plan<'a> {
         given_up.then_some(MoveReason::GivenUp)
     }
 
-    /// How many copies a group should have.
+    /// Returns the desired number of voters in a group.
     ///
-    /// The metadata group votes on as many nodes as can be had, up to its bound. Nodes that are gone do not take it below
-    /// three: they may come back.
+    /// The metadata group has a voter on every usable node, up to its limit. Unreachable nodes do not shrink it below three voters, because
+    /// they may recover.
     fn copies(&self, shard: ShardId) -> usize {
         if shard != ShardId::METADATA {
             return self.desired.copies;
@@ -279,18 +276,18 @@ impl<'a> Plan<'a> {
         view.is_some_and(|view| view.live.contains(&replica)) && !self.observed.lost.contains(&replica)
     }
 
-    /// How many voters more than a majority live; `None` without a majority.
+    /// Returns the number of live voters beyond a majority, or `None` if there is no live majority.
     pub(super) fn spare_voters(&self, placement: &Placement) -> Option<usize> {
         let live = placement.replicas.values().filter(|replica| self.is_live(placement.shard, **replica)).count();
         live.checked_sub(placement.replicas.len() / 2 + 1)
     }
 
-    /// Whether every replica of a shard lives.
+    /// Returns whether every replica of a shard is live.
     pub(super) fn is_whole(&self, placement: &Placement) -> bool {
         placement.replicas.values().all(|replica| self.is_live(placement.shard, *replica))
     }
 
-    /// The move that does something about a need, if there may be one now.
+    /// Returns a move that addresses `need`, if one can start now.
     fn answer(&self, need: Need, placement: &Placement) -> Option<Wish> {
         let majority = self.spare_voters(placement).is_some();
         if !majority || !self.has_slot() || self.is_moving(placement.shard) {
@@ -303,8 +300,8 @@ impl<'a> Plan<'a> {
             Need::TooFew => (None, MoveReason::Replication),
             Need::TooMany => (Some(self.superfluous(placement)?), MoveReason::Replication),
         };
-        // A node that cannot be emptied yet keeps its vote in the metadata group unless another takes it: one less could make
-        // the next loss the last.
+        // A draining node that still holds shard replicas keeps its metadata vote unless another node takes it over. With one voter fewer,
+        // the next failure could cost the majority.
         let holds = |node: NodeId| self.load.get(&node).is_some_and(|load| load.replicas > 0);
         let votes_on = placement.shard == ShardId::METADATA && why == MoveReason::Drain && remove.is_some_and(holds);
         let add = if surplus && !votes_on { None } else { Some(self.target(placement, remove)?) };
@@ -312,7 +309,7 @@ impl<'a> Plan<'a> {
         self.keeps_majority(placement, &wish).then_some(wish)
     }
 
-    /// Whether a majority lives once the move has ended.
+    /// Returns whether the group has a live majority after the move.
     fn keeps_majority(&self, placement: &Placement, wish: &Wish) -> bool {
         let stays = placement.replicas.iter().filter(|(node, _)| Some(**node) != wish.remove);
         let live = stays.clone().filter(|(_, replica)| self.is_live(placement.shard, **replica)).count();
@@ -320,8 +317,8 @@ impl<'a> Plan<'a> {
         (live + come) * 2 > stays.count() + come
     }
 
-    /// The replica that is not needed: never a live one while another is there, then one of the zone that has the most,
-    /// then that of the fullest node; the leader last.
+    /// Picks the surplus replica to remove. Prefers a replica that is not live, then one in the zone with the most replicas, then the one
+    /// on the fullest node, and finally one that is not the leader.
     fn superfluous(&self, placement: &Placement) -> Option<NodeId> {
         let leader = self.observed.shards.get(&placement.shard).and_then(|view| view.leader);
         let by = |(node, replica): &(&NodeId, &ReplicaId)| {
@@ -338,21 +335,21 @@ impl<'a> Plan<'a> {
         placement.replicas.iter().max_by_key(by).map(|(node, _)| *node)
     }
 
-    /// How many replicas the zone of a node holds of a shard, without the one that leaves.
+    /// Returns the number of the shard's replicas in the zone of `node`, excluding the one on `leaving`.
     pub(super) fn in_zone_of(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> usize {
         let zone = |node: &NodeId| self.observed.nodes.get(node).map(|view| view.zone.as_str());
         let stays = placement.replicas.keys().filter(|other| Some(**other) != leaving);
         stays.filter(|other| zone(other).is_some() && zone(other) == zone(&node)).count()
     }
 
-    /// Whether a node can take a replica of a shard when another has left.
+    /// Returns whether `node` can take a replica of the shard once the one on `leaving` is removed.
     pub(super) fn can_take(&self, node: NodeId, placement: &Placement, leaving: Option<NodeId>) -> bool {
-        // The metadata group is small: what it needs is in the reserve of every disk.
+        // The metadata group is small enough to fit in the reserved space of any disk.
         let small = placement.shard == ShardId::METADATA;
         let fit = self.observed.nodes.get(&node).is_some_and(|view| {
             view.state == MemberState::Active && view.gone_ms.is_none() && (view.has_room || small)
         });
-        // A replica whose store was lost leaves room for another on the same node.
+        // A lost replica can be replaced on the same node.
         let free = placement
             .replicas
             .get(&node)
@@ -360,13 +357,13 @@ impl<'a> Plan<'a> {
         fit && free
     }
 
-    /// Whether another replica may be on its way to a node.
+    /// Returns whether `node` is below its limit of incoming moves.
     pub(super) fn may_join(&self, node: NodeId) -> bool {
         self.load.get(&node).is_some_and(|load| load.joining < limits::MOVES_PER_NODE_MAX)
     }
 
-    /// The node that a replica should come to when another has left: where zones are spread best, there the one that
-    /// holds the fewest replicas, then the fewest bytes. Where all of these are busy the shard waits for them.
+    /// Picks the node for a new replica: among those that spread zones best, the one with the fewest replicas, then the fewest bytes. If
+    /// all of those are busy, the shard waits.
     fn target(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
         let able = self.observed.nodes.keys().filter(|node| self.can_take(**node, placement, leaving));
         let crowd = |node: &NodeId| self.in_zone_of(*node, placement, leaving);

@@ -1,10 +1,10 @@
-//! Evening out what is well already: by zone, then by replicas, then by bytes.
+//! Rebalances healthy shards: first by zone, then by replica count, then by bytes.
 //!
-//! Each move lowers a sum of squares and raises none that comes before it: replicas of one shard in one zone, replicas
-//! on one node, bytes on one node. So it comes to an end and never goes back and forth. The price: where nodes hold
-//! equally many replicas, bytes are not evened out, which would take an exchange.
+//! Each move lowers one of three sums of squares and raises none that comes earlier: replicas of a shard per zone, replicas per node, and
+//! bytes per node. Rebalancing therefore terminates and never oscillates. The trade-off is that bytes are not balanced between nodes with
+//! equal replica counts, which would require a swap.
 //!
-//! It does not look for what is wrong; that was put right before it is asked.
+//! The planner rebalances only when nothing needs repair.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,7 @@ use super::{MoveReason, Placement, Wish};
 use crate::id::{NodeId, ShardId};
 
 impl Plan<'_> {
-    /// Adds moves while there are any that gain enough.
+    /// Adds moves for as long as one gains enough.
     pub(super) fn rebalance(&mut self) {
         while self.has_slot() {
             let better = self.by_zone().or_else(|| self.by_replicas()).or_else(|| self.by_bytes());
@@ -22,12 +22,12 @@ impl Plan<'_> {
         }
     }
 
-    /// Whether a shard may be moved for the sake of balance.
+    /// Returns whether a shard may be moved for rebalancing.
     fn is_movable(&self, placement: &Placement) -> bool {
         !self.is_moving(placement.shard) && self.is_whole(placement)
     }
 
-    /// The shards that a node could pass to another without crowding a zone.
+    /// Returns the shards that can move from `from` to `to` without worsening their zone spread.
     fn passes(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Placement> {
         self.observed.map.shards.iter().filter(move |placement| {
             placement.replicas.contains_key(&from)
@@ -45,14 +45,14 @@ impl Plan<'_> {
         self.observed.shards.get(&shard).is_some_and(|view| view.leader == Some(node))
     }
 
-    /// How far two nodes are apart, in bytes, once a shard has gone from the first to the second.
+    /// Returns the difference in bytes between two nodes after moving `shard` from the first to the second.
     fn apart_after(&self, from: NodeId, to: NodeId, shard: ShardId) -> u64 {
         let bytes = self.bytes_of(shard);
         let from = self.load[&from].bytes.saturating_sub(bytes);
         from.abs_diff(self.load[&to].bytes.saturating_add(bytes))
     }
 
-    /// A replica in a zone that holds more of its shard than another zone would with it.
+    /// Finds a move that improves the zone spread of a shard.
     fn by_zone(&self) -> Option<(ShardId, NodeId, NodeId)> {
         self.observed.placements().filter(|placement| self.is_movable(placement)).find_map(|placement| {
             let crowd = |from: NodeId| self.in_zone_of(from, placement, Some(from));
@@ -73,7 +73,7 @@ impl Plan<'_> {
         })
     }
 
-    /// A replica of a node that holds more of them than another would with it.
+    /// Finds a move that reduces the difference in replica count between two nodes.
     fn by_replicas(&self) -> Option<(ShardId, NodeId, NodeId)> {
         let apart = self.desired.replicas_apart.max(2);
         self.pairs(apart).into_iter().find_map(|(from, to)| {
@@ -85,8 +85,8 @@ impl Plan<'_> {
         })
     }
 
-    /// A replica of a node that holds more bytes than another would with it, and not fewer replicas than the other
-    /// would: equally many must stay equally many.
+    /// Finds a move that reduces the difference in bytes between two nodes. The source must have more replicas than the target, so that
+    /// replica counts do not become less even.
     fn by_bytes(&self) -> Option<(ShardId, NodeId, NodeId)> {
         self.pairs(1).into_iter().find_map(|(from, to)| {
             let apart = self.load[&from].bytes.checked_sub(self.load[&to].bytes)?;
@@ -101,7 +101,7 @@ impl Plan<'_> {
         })
     }
 
-    /// Pairs of nodes of which the first holds at least so many replicas more, the widest apart first.
+    /// Returns the node pairs in which the first has at least `apart` more replicas than the second, largest difference first.
     fn pairs(&self, apart: usize) -> Vec<(NodeId, NodeId)> {
         let able = self.observed.nodes.keys().filter(|to| self.may_join(**to));
         let mut pairs = Vec::new();

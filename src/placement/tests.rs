@@ -1,3 +1,5 @@
+//! Tests of initial placement and leader balancing.
+
 mod planning;
 
 use proptest::prelude::*;
@@ -44,7 +46,7 @@ proptest! {
     }
 
     #[test]
-    fn leaders_come_home_a_few_at_a_time(count in 1..=7u64, shards in 1..=40u32, at in 1..=7u64, down in 0..=7u64) {
+    fn leaders_converge_to_their_preferred_nodes_a_few_at_a_time(count in 1..=7u64, shards in 1..=40u32, at in 1..=7u64, down in 0..=7u64) {
         let map = plan(count, shards, 3);
         let ready: BTreeSet<_> = nodes(count).into_iter().filter(|node| node.0 != down).collect();
         let mut observed: BTreeMap<_, _> = map
@@ -67,7 +69,7 @@ proptest! {
     }
 
     #[test]
-    fn nodes_that_drain_are_given_no_leadership_and_give_up_theirs(count in 1..=7u64, shards in 1..=40u32, drained: [bool; 7]) {
+    fn draining_nodes_give_up_leadership_and_receive_none(count in 1..=7u64, shards in 1..=40u32, drained: [bool; 7]) {
         let map = plan(count, shards, 3);
         let draining: BTreeSet<_> = nodes(count).into_iter().filter(|node| drained[node.0 as usize - 1]).collect();
         let mut observed: BTreeMap<_, _> =
@@ -96,12 +98,12 @@ fn three_nodes_share_sixteen_shards() {
 }
 
 #[test]
-fn a_shard_without_an_observed_leader_is_left_alone() {
+fn a_shard_without_a_known_leader_is_skipped() {
     assert!(plan_leaders(&plan(3, 16, 3), &BTreeMap::new(), &nodes(3), &BTreeSet::new()).is_empty());
 }
 
 #[test]
-fn maps_that_cannot_be_are_refused() {
+fn invalid_maps_are_rejected() {
     let good = plan(3, 4, 3);
     let spoiled = |spoil: &dyn Fn(&mut ShardMap)| {
         let mut map = good.clone();

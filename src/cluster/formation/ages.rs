@@ -1,8 +1,8 @@
-//! How far data folders have come, by which an older copy of one is known when it is put back.
+//! Detects a data directory that was restored from an older copy.
 //!
-//! The age of a folder is a number. Its node raises it at each start and every few seconds, durably, and only then tells its
-//! peers, who keep the highest they heard. So a life of the folder that begins at no more than an earlier one told begins from a
-//! copy: votes and records that others count on are not in it.
+//! Each data directory has a generation number. Its node increments it at every start and every few seconds, and announces it to peers only
+//! once it is durable. Peers keep the highest value they have seen. If a node starts with a generation no higher than one its peers saw in
+//! an earlier run, its data directory was rolled back. It then lacks votes and records that it has acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Boot, StoreId};
 
-/// A life of a data folder, and the age that it told last.
+/// The last generation that one incarnation of a node announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lived {
     /// The life.
@@ -19,70 +19,70 @@ pub struct Lived {
     pub age: u64,
 }
 
-/// The age of a node's own folder, and what it heard of others.
+/// The generation of this node's data directory and the last known generations of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ages {
-    /// This life.
+    /// The current incarnation.
     boot: Boot,
-    /// The age with which it began.
+    /// The generation at which this incarnation started.
     began: u64,
-    /// Its age now.
+    /// The current generation.
     now: u64,
-    /// The last life of each other folder.
+    /// The last announcement of every other data directory.
     heard: BTreeMap<StoreId, Lived>,
 }
 
 impl Ages {
-    /// A life begins.
+    /// Starts a new incarnation and increments the generation.
     #[must_use]
     pub fn begin(self, boot: Boot) -> Self {
         let age = self.now + 1;
         Self { boot, began: age, now: age, heard: self.heard }
     }
 
-    /// The age now.
+    /// Returns the current generation.
     pub fn age(&self) -> u64 {
         self.now
     }
 
-    /// The next age. It may be told once it is durable.
+    /// Returns a copy with the next generation, which may be announced only once it is durable.
     #[must_use]
     pub fn raised(&self) -> Self {
         Self { now: self.now + 1, ..self.clone() }
     }
 
-    /// Takes over the age that was stored.
+    /// Advances to the generation that was persisted.
     pub(super) fn raised_to(&mut self, stored: &Self) {
         self.now = self.now.max(stored.now);
     }
 
-    /// The folders of which it knows another life than `stored` does.
+    /// Returns the data directories whose known incarnation differs from the one in `stored`.
     pub fn news_for(&self, stored: &Self) -> impl Iterator<Item = StoreId> {
         let known = |store| stored.of(store).map(|lived| lived.boot);
         self.heard.iter().filter(move |(store, lived)| known(**store) != Some(lived.boot)).map(|(store, _)| *store)
     }
 
-    /// Forgets the folders that count no more.
+    /// Forgets the data directories for which `counts` returns false.
     pub(super) fn keep(&mut self, counts: impl Fn(StoreId) -> bool) {
         self.heard.retain(|store, _| counts(*store));
     }
 
-    /// How many folders were heard of.
+    /// Returns the number of known peer directories.
     pub(super) fn heard(&self) -> usize {
         self.heard.len()
     }
 
-    /// The last life of another folder, as far as it told.
+    /// Returns the last announcement of another data directory.
     pub fn of(&self, store: StoreId) -> Option<Lived> {
         self.heard.get(&store).copied()
     }
 
-    /// Whether this life began from an older copy than one that told this.
+    /// Returns whether `told` proves that this incarnation started from a stale copy.
     pub(super) fn is_outlived_by(&self, told: Lived) -> bool {
         !mutant!(OlderFolderAccepted) && told.boot != self.boot && told.age >= self.began
     }
 
-    /// Takes note of what a peer says of its folder. What it said before may come late.
+    /// Records the generation that a peer announced. Announcements may arrive out of order.
     pub(super) fn hear(&mut self, store: StoreId, peer: &Self) {
         let told = Lived { boot: peer.boot, age: peer.now };
         let known = self.heard.entry(store).or_insert(told);
@@ -103,24 +103,24 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_begins_from_an_older_copy_is_known_by_what_the_lives_after_it_told() {
+    fn an_incarnation_started_from_a_stale_copy_is_detected() {
         let mut peer = Ages::default();
         let first = life(&Ages::default(), 1);
         let copy = first.clone();
         peer.hear(STORE, &first.raised());
-        assert!(!first.raised().is_outlived_by(peer.of(STORE).unwrap()), "it is the same life");
+        assert!(!first.raised().is_outlived_by(peer.of(STORE).unwrap()), "the same incarnation is not stale");
         let second = life(&first.raised(), 2);
-        assert!(!second.is_outlived_by(peer.of(STORE).unwrap()), "it goes on from there");
+        assert!(!second.is_outlived_by(peer.of(STORE).unwrap()), "a normal restart is not stale");
         peer.hear(STORE, &second);
         assert!(life(&copy, 3).is_outlived_by(peer.of(STORE).unwrap()));
         assert!(
             life(&copy, 3).raised().raised().raised().is_outlived_by(peer.of(STORE).unwrap()),
-            "however long it runs"
+            "a stale copy stays stale however long it runs"
         );
     }
 
     #[test]
-    fn an_age_that_comes_late_lowers_nothing() {
+    fn a_delayed_announcement_does_not_lower_the_generation() {
         let (mut peer, first) = (Ages::default(), life(&Ages::default(), 1));
         peer.hear(STORE, &first.raised());
         peer.hear(STORE, &first);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_told_nobody_is_missed_by_nobody() {
+    fn rolling_back_an_unannounced_incarnation_is_not_reported_as_stale() {
         let first = life(&Ages::default(), 1);
         let mut peer = Ages::default();
         peer.hear(STORE, &first);

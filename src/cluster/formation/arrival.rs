@@ -1,20 +1,20 @@
-//! A process that comes under the number of a node that is connected already: the same node after its machine lost power, or a
-//! second one with a copy of its folder, as of a cloned machine.
+//! Handles a process that connects with the id of an already connected node. It is either the same node after a power loss, or a duplicate
+//! that runs on a copy of the data directory, such as a cloned host.
 
-/// What becomes of it.
+/// The decision about a newly connecting process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// It is taken for the node.
+    /// Accept it as the node.
     Welcome,
-    /// It waits until the connected one answers, or has been silent for too long.
+    /// Wait until the connected process responds or times out.
     Waits,
-    /// The connected one lives: it is a twin, and must end.
+    /// The connected process is alive, so the new one is a duplicate and must exit.
     Twin,
 }
 
 impl Arrival {
-    /// Decides. `connected`: a process of that number is connected, was accepted as the node, and is not suspected; `answered`: it has
-    /// answered a heartbeat that was sent since the other came.
+    /// `connected` means that a process with this id is connected, accepted and not suspected. `answered` means that it has responded to a
+    /// heartbeat sent after the new process arrived.
     pub fn of(connected: bool, answered: bool) -> Self {
         match (connected, answered) {
             (false, _) => Self::Welcome,

@@ -1,9 +1,8 @@
-//! Which build of Millpond a node runs, as far as other nodes must care: the versions of the protocol and of the disk
-//! formats that it understands, and whether two builds can be in one cluster.
+//! Build compatibility: the protocol and disk format versions that a node supports, and whether two builds can share a cluster.
 //!
-//! Nodes are upgraded one at a time, so two builds are in one cluster for a while: what each sends must be understood by
-//! the other, and files travel from one to the other as they are. Two builds can be together where there is a version of
-//! the protocol, and one of the disk formats, that both understand. It does not know what differs between versions.
+//! Nodes are upgraded one at a time, so two builds share a cluster for a while. Each must understand the other's messages, and files are
+//! transferred between them unconverted. Two builds are compatible if they have a protocol version and a disk format version in common.
+//! This module does not know how the versions differ.
 
 use std::fmt;
 
@@ -13,24 +12,23 @@ use crate::class::Class;
 use crate::id::{Level, NodeId};
 use crate::limits;
 
-/// The protocol between nodes: hellos, messages of groups, calls, and the commands in their logs. Its versions are the levels that
-/// a cluster may have.
+/// The supported versions of the node-to-node protocol: hellos, Raft messages, calls and the commands in Raft logs. These are the cluster
+/// versions.
 const PROTOCOL: Versions = Versions { oldest: Level::FIRST.0, newest: Level::NEWEST.0 };
-/// Log, segments, snapshots and registry. Raised with every change that an older build cannot read. Builds
-/// of older versions than 4 are refused: their blocks have other columns and shapes.
+/// The supported formats of the WAL, segments, snapshots and registry. Increment on every change that an older build cannot read. Versions
+/// below 4 are rejected, because their blocks have a different layout.
 const DISK: Versions = Versions { oldest: 4, newest: 5 };
 
-/// The versions of one thing that a build understands.
+/// An inclusive range of supported versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// The oldest.
     pub oldest: u16,
-    /// The newest; not below the oldest.
+    /// Never lower than `oldest`.
     pub newest: u16,
 }
 
 impl Versions {
-    /// Whether there is a version in both.
+    /// Returns whether the ranges have a version in common.
     fn meet(self, other: Self) -> bool {
         self.oldest.max(other.oldest) <= self.newest.min(other.newest)
     }
@@ -43,36 +41,31 @@ impl fmt::Display for Versions {
     }
 }
 
-/// What a node runs.
+/// The version and supported formats of a Millpond build.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
-    /// Its version number, for people.
+    /// The release version, for display only.
     pub version: String,
-    /// Of the protocol between nodes.
     pub protocol: Versions,
-    /// Of what is on disks.
     pub disk: Versions,
 }
 
 impl Default for Build {
-    /// This build.
+    /// Returns the running build.
     fn default() -> Self {
         Self { version: env!("CARGO_PKG_VERSION").to_owned(), protocol: PROTOCOL, disk: DISK }
     }
 }
 
 impl Build {
-    /// The same in a cluster of this level: builds that do not know it are kept out.
+    /// Returns this build with its oldest protocol version raised to the cluster version, which excludes builds that do not support it.
     pub fn at_level(&self, level: Level) -> Self {
         let mut build = self.clone();
         build.protocol.oldest = build.protocol.oldest.max(level.0);
         build
     }
 
-    /// Whether a node of this build can be in one cluster with a peer of another.
-    ///
-    /// # Errors
-    /// What they have no version of in common.
+    /// Checks that this build can share a cluster with the peer's build.
     pub fn judge(&self, node: NodeId, peer: &Self) -> Result<(), BuildRefusal> {
         let bounded = peer.version.len() <= limits::BUILD_VERSION_BYTES_MAX;
         let refuse = |what: &'static str, ours: Versions, theirs: Versions| BuildRefusal {
@@ -91,25 +84,24 @@ impl Build {
     }
 }
 
-/// Two builds that cannot be in one cluster.
+/// The error for two builds that cannot share a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "node {node} runs millpond {} with {what} {}, this node runs millpond {} with {what} {}: upgrade through a version \
-     that understands both, one node at a time", theirs.0, theirs.1, ours.0, ours.1
+    "node {node} runs millpond {} with {what} {}, this node runs millpond {} with {what} {}: upgrade one node at a time, through a \
+     version that supports both", theirs.0, theirs.1, ours.0, ours.1
 )]
 pub struct BuildRefusal {
     /// The peer.
     pub node: NodeId,
-    /// What there is no common version of.
+    /// The name of the incompatible component.
     pub what: &'static str,
-    /// This build and what it understands.
+    /// This node's release version and supported range.
     pub ours: (String, Versions),
-    /// The peer's.
+    /// The peer's release version and supported range.
     pub theirs: (String, Versions),
 }
 
 impl BuildRefusal {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         Class::Refuse
     }
@@ -125,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn builds_that_share_a_version_of_everything_can_be_together() {
+    fn builds_with_a_common_protocol_and_disk_version_are_compatible() {
         let (old, next, later) =
             (build("0.1.0", (1, 1), (1, 1)), build("0.2.0", (1, 2), (1, 3)), build("0.3.0", (2, 2), (2, 3)));
         for (one, other, together) in [(&old, &next, true), (&next, &later, true), (&old, &later, false)] {
@@ -136,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_both_builds_and_what_they_understand() {
+    fn the_error_names_both_builds_and_their_supported_versions() {
         let (ours, theirs) = (build("0.1.0", (1, 2), (1, 1)), build("0.9.0", (2, 4), (3, 4)));
         let said = ours.judge(NodeId(7), &theirs).unwrap_err().to_string();
         assert!(said.starts_with("node 7 runs millpond 0.9.0 with disk formats 3 to 4, "), "{said}");
@@ -146,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_number_of_any_length_is_not_repeated() {
+    fn an_oversized_version_string_is_not_echoed() {
         let long = build(&"9".repeat(limits::BUILD_VERSION_BYTES_MAX + 1), (1, 1), (1, 1));
         let said = Build::default().judge(NodeId(7), &long).unwrap_err().to_string();
         assert!(said.contains("of unknown version"), "{said}");

@@ -1,85 +1,61 @@
-//! Why a peer is not talked to, and why this node must not take part.
+//! Errors of the handshake and of cluster formation.
 
 use crate::class::Class;
 use crate::id::{ClusterId, NodeId, StoreId};
 
-/// Why a peer's hello is not accepted: nothing else is exchanged with it.
+/// The reason for rejecting a peer's hello. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloRefusal {
-    /// It claims to be this node.
-    #[error("a peer says that it is node {node}, as this one is; give each node an id of its own")]
+    #[error("a peer has the same node id as this node ({node}); give each node a unique id")]
     SameNode {
-        /// The id.
         node: NodeId,
     },
-    /// Nobody knows it, or not any more.
-    #[error("node {node} is not one of the cluster's nodes")]
+    /// The peer was never a member, or has been removed.
+    #[error("node {node} is not a member of the cluster")]
     UnknownNode {
-        /// The id.
         node: NodeId,
     },
-    /// It says more than a node can have to say.
-    #[error("node {node} names more nodes or settings than a cluster can have")]
+    /// The hello exceeds the size limits.
+    #[error("the hello of node {node} lists more nodes or settings than a cluster can have")]
     Excessive {
-        /// The peer.
         node: NodeId,
     },
-    /// Its cluster settings differ.
-    #[error("node {node} has another `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
+    #[error("node {node} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
     Setting {
-        /// The peer.
         node: NodeId,
         /// The first key that differs.
         key: String,
     },
-    /// It belongs to another cluster.
-    #[error("node {node} belongs to cluster {theirs}, this node to {ours}")]
+    #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
     OtherCluster {
-        /// The peer.
         node: NodeId,
-        /// This node's cluster.
         ours: ClusterId,
-        /// The peer's.
         theirs: ClusterId,
     },
-    /// It has not the data folder that its node has.
-    #[error("node {node} came with data folder {theirs}, in cluster {cluster} it has {recorded}; it must not vote")]
+    #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote")]
     OtherStore {
-        /// The peer.
         node: NodeId,
-        /// The cluster.
         cluster: ClusterId,
-        /// The folder on record.
         recorded: StoreId,
-        /// The folder it has.
         theirs: StoreId,
     },
-    /// It began from an older copy of its data folder.
-    #[error("node {node} came with an older copy of its data folder, without what it stored and promised since")]
+    #[error("node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged")]
     OlderFolder {
-        /// The peer.
         node: NodeId,
     },
-    /// It belongs to a cluster that this node's folder does not belong to.
-    #[error("node {node} is in cluster {cluster}, this node's data folder is not")]
+    #[error("node {node} belongs to cluster {cluster}, but this node's data directory does not")]
     WithoutUs {
-        /// The peer.
         node: NodeId,
-        /// Its cluster.
         cluster: ClusterId,
     },
-    /// Its formation does not add up.
-    #[error("node {node} names cluster {cluster}, whose nodes and stores have another id")]
+    #[error("node {node} claims to be in cluster {cluster}, but that id does not match the founding nodes and data directories it lists")]
     Inconsistent {
-        /// The peer.
         node: NodeId,
-        /// The cluster it names.
         cluster: ClusterId,
     },
 }
 
 impl HelloRefusal {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::SameNode { .. }
@@ -95,101 +71,85 @@ impl HelloRefusal {
     }
 }
 
-/// Why this node must not take part: its process says so and exits.
+/// A fatal formation error. The process reports it and exits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    /// The folder belongs to another node.
     #[error(
-        "this data folder belongs to node {folder}, the configuration says node {configured}; start it as node {folder}, or give node {configured} its own folder"
+        "this data directory belongs to node {folder}, but the configured node id is {configured}; start it as node {folder}, or \
+         give node {configured} its own directory"
     )]
     OtherNode {
-        /// Whose the folder is.
+        /// The node that owns the data directory.
         folder: NodeId,
-        /// What is configured.
         configured: NodeId,
     },
-    /// The folder's own record contradicts itself.
+    /// The identity in the data directory contradicts itself.
     #[error(
-        "this data folder says it is in cluster {cluster}, but not as node {node} with store {store}; start with an empty folder and run `millpond node replace`"
+        "this data directory belongs to cluster {cluster}, but its stored membership does not list node {node} with directory id \
+         {store}; start with an empty directory and run `millpond node replace`"
     )]
     FolderChanged {
-        /// The cluster.
         cluster: ClusterId,
-        /// This node.
         node: NodeId,
-        /// Its store.
         store: StoreId,
     },
-    /// The cluster had this node with this folder, and has it with another one by now, or not at all.
+    /// The node was removed from the cluster, or its data directory was replaced.
     #[error(
-        "this data folder (store {store}) is no longer the one that node {node} has in cluster {cluster}: {}",
+        "this data directory ({store}) is no longer registered for node {node} in cluster {cluster}: {}",
         recorded.map_or_else(
-            || "the node was removed for good. Begin with an empty folder and another node id to come back".to_owned(),
-            |recorded| format!("it was replaced by store {recorded}. Start node {node} with that one")
+            || "the node was permanently removed. To rejoin, start with an empty directory and a new node id".to_owned(),
+            |recorded| format!("it was replaced by data directory {recorded}. Start node {node} with that directory")
         )
     )]
     NotOurFolder {
-        /// This node.
         node: NodeId,
-        /// Its store.
         store: StoreId,
-        /// The cluster.
         cluster: ClusterId,
-        /// The store that the cluster knows it by.
+        /// The data directory that the cluster expects, or `None` if the node was removed.
         recorded: Option<StoreId>,
     },
-    /// The folder is an older copy of itself.
     #[error(
-        "this data folder (store {store}) is an older copy: node {peer} knows a later state of it. It lacks records and votes that the cluster counts on, so node {node} sets it aside and starts with an empty one"
+        "this data directory ({store}) is an older copy: node {peer} has seen a later state of it. It lacks records and votes that \
+         the cluster relies on, so node {node} quarantines it and starts with an empty directory"
     )]
     OlderFolder {
-        /// This node.
         node: NodeId,
-        /// Its store.
         store: StoreId,
-        /// Who has heard of a later life.
+        /// The peer that has seen a later generation.
         peer: NodeId,
     },
-    /// Another process runs with a copy of the folder.
     #[error(
-        "node {node} runs already, at {address}, with a copy of this data folder: was this machine cloned? Leave that one alone; to add a node, start this one with an empty folder and another id"
+        "node {node} is already running at {address} with a copy of this data directory: was this host cloned? Leave that node \
+         running; to add a node, start this one with an empty directory and a new id"
     )]
     Twin {
-        /// This node.
         node: NodeId,
-        /// Where the other one runs.
+        /// The address of the other process.
         address: String,
     },
-    /// A formed cluster runs with other settings.
+    /// An existing cluster has different settings.
     #[error(
-        "node {peer} of cluster {cluster} has another `{key}` in its cluster settings; make cluster.toml the same on all nodes"
+        "node {peer} of cluster {cluster} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes"
     )]
     OtherSettings {
-        /// The peer.
         peer: NodeId,
-        /// Its cluster.
         cluster: ClusterId,
         /// The first key that differs.
         key: String,
     },
-    /// Two formed clusters are in reach of a blank node.
-    #[error("peers belong to different clusters, {one} and {other}; this node cannot tell which is right")]
+    /// An uninitialized node has found two different clusters.
+    #[error("peers belong to different clusters, {one} and {other}; this node cannot tell which to join")]
     TwoClusters {
-        /// One of them.
         one: ClusterId,
-        /// The other.
         other: ClusterId,
     },
-    /// Another process has this node's id.
-    #[error("another process says that it is node {node}; give each node an id of its own")]
+    #[error("another process has node id {node}; give each node a unique id")]
     SameNode {
-        /// The id.
         node: NodeId,
     },
 }
 
 impl FormError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::OtherNode { .. }

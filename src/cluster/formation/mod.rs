@@ -1,19 +1,18 @@
-//! Whether this node may take part in a metadata group, in which, and with whom it talks. It decides from this node's own
-//! identity, the roll of the cluster as far as it is known, and the hellos of its peers; it does not know how hellos
-//! travel, where the identity is kept, or how the cluster's state is replicated.
+//! Decides whether this node may take part in a metadata group, in which one, and which peers it accepts. The inputs are the node's
+//! identity, the latest known membership and the hellos of its peers. This module does no networking, persistence or replication.
 //!
-//! - The group forms only when every configured initial node is connected and blank, with the same settings, the list of
-//!   nodes among them. Each node then writes the same stores to its own disk, *before* it starts its replica. The cluster's
-//!   id is a hash of nodes and stores, so all agree.
-//! - A node that missed that moment comes to belong to the recorded formation, if it is recorded there with the store it
-//!   has: it is the folder that was counted in, and it has never voted.
-//! - A blank or changed store that meets a formed cluster never votes as the replica that its node had: the votes of that
-//!   one are gone with the old folder, and voting again could break a promise that was made with them. It stays outside
-//!   until the cluster has put this very store on its roll; that gives it a replica of its own.
-//! - A data folder that is an older copy of itself lacks what others count on. Peers that heard of a later life refuse it, and its
-//!   node sets it aside (`ages`).
-//! - Once there is a cluster, its roll says who belongs to it, not the files of its nodes. Of all rolls that a node has
-//!   seen the latest counts, whoever showed it: it was agreed upon, and a node that was away for long knows an older one.
+//! - The group forms only when all configured initial nodes are connected, uninitialized, and have the same settings, including the node
+//!   list. Each node then persists the same set of data directory ids *before* it starts its replica. The cluster id is a hash of the node
+//!   and directory ids, so all nodes agree on it.
+//! - A node that missed the formation adopts it if the formation lists its current data directory. That directory was counted as a founder
+//!   and has never voted.
+//! - An empty or different data directory never votes as its node's previous replica. That replica's votes were lost with the old
+//!   directory, and voting again could contradict them. The node waits until the cluster adds the new directory to the membership, which
+//!   gives it a new replica id.
+//! - A data directory that was restored from an older copy lacks state that other nodes rely on. Peers that saw a later generation reject
+//!   it, and the node quarantines it (see `ages`).
+//! - Once the cluster exists, its membership decides who belongs to it, and configuration files do not. The newest membership that a node
+//!   has seen wins, from any source: it was committed, and a node that was offline may know only an older one.
 
 mod ages;
 mod arrival;
@@ -33,92 +32,90 @@ pub use words::{
     Belonging, Claim, Enrolled, Fingerprint, Formed, Hello, Identity, MetadataGroup, Roll, Settings, cluster_id,
 };
 
-/// A node before the door of a cluster.
+/// Describes a node that found a cluster whose membership does not list its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outside {
-    /// This node.
     pub node: NodeId,
-    /// Its store.
+    /// This node's data directory.
     pub store: StoreId,
-    /// The cluster it met.
     pub cluster: ClusterId,
-    /// The store that the cluster has this node with; `None`: it has no such node.
+    /// The data directory that the cluster expects for this node, or `None` if the node is not a member.
     pub recorded: Option<StoreId>,
 }
 
-/// What this node should do now.
+/// The next action of this node during cluster formation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Wait until these nodes are connected; nothing may be voted on.
+    /// Wait for the other initial nodes. The node must not vote.
     Waiting {
-        /// Who is missing.
+        /// The nodes that are not connected.
         missing: Vec<NodeId>,
-        /// Who is there but was not accepted, and why.
+        /// The nodes that are connected but were rejected, with the reason.
         refused: Vec<(NodeId, HelloRefusal)>,
     },
-    /// Wait until the cluster has this node, with the store it has, on its roll; nothing may be voted on.
+    /// Wait until the cluster adds this node and its data directory. The node must not vote.
     Outside(Outside),
-    /// Write this to the identity, durably; then say [`Formation::recorded`] and start the metadata replica.
+    /// Persist this in the node identity, then call [`Formation::recorded`] and start the metadata replica.
     Form(Belonging),
-    /// Start the metadata replica: this node is on record as one of the cluster.
+    /// Start the metadata replica. The node's membership is already persisted.
     Resume(Belonging),
-    /// Set the data folder aside and begin with an empty one: it is an older copy.
+    /// Quarantine the data directory, which is a stale copy, and start with an empty one.
     SetAside(FormError),
-    /// Exit and say why.
+    /// Exit with this error.
     Refuse(FormError),
 }
 
-/// The formation as one node sees it.
+/// One node's view of cluster formation.
 #[derive(Clone, Debug)]
 pub struct Formation {
     settings: Settings,
     identity: Identity,
-    /// The latest roll of this node's cluster that it has seen; `None` while it is blank.
+    /// The newest known membership of this node's cluster, or `None` while the node is uninitialized.
     roll: Option<Roll>,
-    /// The last hello of each connected peer, also of those that were refused.
+    /// The last hello of each connected peer, including rejected ones.
     peers: BTreeMap<NodeId, Hello>,
     ages: Ages,
-    /// The peer that has heard of a later life of this node's folder.
+    /// A peer that has seen a later generation of this node's data directory.
     outlived: Option<NodeId>,
-    /// Where another process of this node runs.
+    /// The address of another process with this node's id.
     twin: Option<String>,
 }
 
 impl Formation {
-    /// Begins with what the disk and the configuration say.
+    /// Creates the initial state from the configuration and the persisted identity.
     pub fn new(settings: Settings, identity: Identity) -> Self {
         let roll = identity.belongs.as_ref().map(Belonging::roll);
         let (peers, ages) = (BTreeMap::new(), Ages::default());
         Self { settings, identity, roll, peers, ages, outlived: None, twin: None }
     }
 
-    /// The same, with what the disk says of ages.
+    /// Sets the generations that were read from disk.
     #[must_use]
     pub fn aged(self, ages: Ages) -> Self {
         Self { ages, ..self }
     }
 
-    /// The age of this node's folder, and what it heard of others.
+    /// Returns the generation of this data directory and the last known generations of its peers.
     pub fn ages(&self) -> &Ages {
         &self.ages
     }
 
-    /// These ages are durable; what was heard meanwhile stays.
+    /// Records that `stored` is durable. Keeps peer generations that were learned in the meantime.
     pub fn raised(&mut self, stored: &Ages) {
         self.ages.raised_to(stored);
     }
 
-    /// A peer says that another process of this node is connected to it, and answers.
+    /// Records a peer's report that another live process with this node's id is connected to it.
     pub fn has_twin(&mut self, address: String) {
         self.twin = Some(address);
     }
 
-    /// Whether this life must not go on, whatever else is known.
+    /// Returns whether this process must stop, because its data directory is stale or it is a duplicate.
     pub fn is_over(&self) -> bool {
         self.outlived.is_some() || self.twin.is_some()
     }
 
-    /// What this node says of itself.
+    /// Returns this node's hello.
     pub fn hello(&self, boot: Boot) -> Hello {
         let claim = self.identity.belongs.as_ref().zip(self.roll.as_ref());
         Hello {
@@ -131,11 +128,11 @@ impl Formation {
         }
     }
 
-    /// A peer has connected, or changed. Whether it is accepted; either way it counts for [`Formation::decide`]. An older
-    /// life of a peer that is connected already is judged and forgotten.
+    /// Handles a new or changed hello from a peer. The hello counts for [`Formation::decide`] even if it is rejected. A hello from an older
+    /// incarnation of a connected peer is validated but not stored.
     ///
     /// # Errors
-    /// Why nothing else may be exchanged with this peer.
+    /// An error means that no other messages may be exchanged with this peer.
     pub fn met(&mut self, hello: Hello) -> Result<(), HelloRefusal> {
         let verdict = self.judge(&hello);
         let claim = self.sound(&hello).filter(|claim| self.is_ours(claim));
@@ -155,7 +152,7 @@ impl Formation {
         verdict
     }
 
-    /// What a peer of this node's cluster says of its folder, and of this one.
+    /// Checks whether a peer has seen a later generation of this data directory, and records the peer's generation if it was accepted.
     fn compare_ages(&mut self, hello: &Hello, ages: &Ages, accepted: bool) {
         if ages.of(self.identity.store).is_some_and(|told| self.ages.is_outlived_by(told)) {
             self.outlived = Some(hello.node);
@@ -167,12 +164,12 @@ impl Formation {
         }
     }
 
-    /// A peer's connection is gone.
+    /// Handles a peer disconnect.
     pub fn parted(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
-    /// What was decided on is durable.
+    /// Records that the result of a `Form` decision is durable.
     pub fn recorded(&mut self, belonging: Belonging) {
         self.roll = Some(belonging.roll());
         self.identity.belongs = Some(belonging);
@@ -183,24 +180,24 @@ impl Formation {
         }
     }
 
-    /// This node has applied what the roll says, or a peer of its cluster has. An older one than is known changes nothing.
+    /// Updates the membership from the local state or from a peer in the same cluster. Ignores an older membership.
     pub fn learned(&mut self, roll: Roll) {
         if self.roll.as_ref().is_some_and(|known| known.applied < roll.applied) {
             self.roll = Some(roll);
         }
     }
 
-    /// The cluster that this node belongs to, as it has recorded.
+    /// Returns the id of the cluster that this node has persisted.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.identity.belongs.as_ref().map(|belonging| belonging.formed.cluster)
     }
 
-    /// The latest roll of this node's cluster that it has seen; `None` while it is blank.
+    /// Returns the newest known membership, or `None` while the node is uninitialized.
     pub fn roll(&self) -> Option<&Roll> {
         self.roll.as_ref()
     }
 
-    /// The cluster that a peer says it belongs to, if that adds up.
+    /// Returns the peer's cluster claim if it is within the size limits and consistent.
     fn sound<'a>(&self, hello: &'a Hello) -> Option<&'a Claim> {
         hello.claim.as_ref().filter(|claim| hello.is_bounded() && claim.adds_up())
     }
@@ -209,10 +206,7 @@ impl Formation {
         self.identity.belongs.as_ref().is_some_and(|belongs| belongs.formed.cluster == claim.formed.cluster)
     }
 
-    /// Whether a peer is accepted, on either side of a connection.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks whether a peer is accepted. Both sides of a connection run this check.
     pub fn judge(&self, hello: &Hello) -> Result<(), HelloRefusal> {
         let node = hello.node;
         if node == self.settings.node {
@@ -255,13 +249,13 @@ impl Formation {
         }
     }
 
-    /// Whether this node has heard of a later life of a peer's folder.
+    /// Returns whether this node has seen a later generation of the peer's data directory.
     fn has_outlived(&self, hello: &Hello) -> bool {
         let told = self.ages.of(hello.store);
         hello.ages.as_ref().zip(told).is_some_and(|(ages, told)| ages.is_outlived_by(told))
     }
 
-    /// The latest of the rolls of one cluster: this node's own, or that of a claim and of the peers that claim the same.
+    /// Returns the newest membership among this node's, the one in `claim`, and those of peers that claim the same cluster.
     fn latest<'a>(&'a self, claim: Option<&'a Claim>) -> Option<&'a Roll> {
         let peers = self
             .peers
@@ -272,8 +266,8 @@ impl Formation {
         rolls.chain(self.roll.as_ref()).max_by_key(|roll| roll.applied)
     }
 
-    /// What to do, given what is known. Asked again after each change until it no longer says to wait; asked later it says
-    /// whether this node was removed or its store replaced while it was away.
+    /// Returns the next action. Call it after every change until the node stops waiting. Later calls detect that the node was removed, or
+    /// its data directory replaced, while it was offline.
     pub fn decide(&self) -> Decision {
         let decision = self.check_self().and_then(|()| match &self.identity.belongs {
             Some(belonging) => Ok(Decision::Resume(belonging.clone())),
@@ -299,7 +293,7 @@ impl Formation {
         if !belonging.roll().knows(node, store) {
             return Err(FormError::FolderChanged { cluster, node, store });
         }
-        // What this node learns is never older than the roll on which it came to belong to the cluster.
+        // The known membership is never older than the one with which this node joined.
         match &self.roll {
             Some(roll) if !roll.knows(node, store) => {
                 let recorded = roll.nodes.get(&node).map(|enrolled| enrolled.store);
@@ -321,7 +315,7 @@ impl Formation {
         let refused: Vec<_> = self.peers.values().filter_map(refusal).collect();
         let others = self.settings.initial.iter().filter(|other| **other != node);
         let missing: Vec<_> = others.copied().filter(|other| !self.peers.contains_key(other)).collect();
-        // A node that is not one of them forms no cluster; it waits for one to join.
+        // A node that is not in the initial list never forms a cluster. It waits to join one.
         let forms = self.settings.initial.contains(&node);
         if !refused.is_empty() || !missing.is_empty() || !forms {
             return Ok(Decision::Waiting { missing, refused });
@@ -331,7 +325,7 @@ impl Formation {
         Ok(Decision::Form(Belonging { formed: Formed::of(stores), joined: None }))
     }
 
-    /// What a blank node does that has met a cluster: it belongs to it, or stays outside.
+    /// Decides whether an uninitialized node joins the cluster that it found, or waits to be added.
     fn decide_at(&self, claim: &Claim) -> Decision {
         let (node, store) = (self.settings.node, self.identity.store);
         let (formed, roll) = (claim.formed.clone(), self.latest(Some(claim)).unwrap_or(&claim.roll));
@@ -340,13 +334,13 @@ impl Formation {
             let recorded = enrolled.map(|enrolled| enrolled.store);
             return Decision::Outside(Outside { node, store, cluster: formed.cluster, recorded });
         }
-        // Where it has the replica that the formation gave it, it is the node that was counted in.
+        // If the node still has the replica id from the formation, it is a founder.
         let founder = enrolled.map(|enrolled| enrolled.replica) == formed.metadata_group().replicas.get(&node).copied();
         let joined = (!founder).then(|| roll.clone());
         Decision::Form(Belonging { formed, joined })
     }
 
-    /// The cluster that peers of this blank node belong to, if any does.
+    /// Returns the cluster that the peers of this uninitialized node belong to, if any.
     fn met_cluster(&self) -> Result<Option<&Claim>, FormError> {
         let mut met: Option<&Claim> = None;
         for (hello, claim) in self.peers.values().filter_map(|hello| Some((hello, self.sound(hello)?))) {

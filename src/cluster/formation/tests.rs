@@ -1,3 +1,5 @@
+//! Tests of cluster formation and of the validation of hellos.
+
 use super::*;
 use crate::id::{Index, ReplicaId};
 use crate::limits;
@@ -31,7 +33,7 @@ fn member(node: u64) -> Formation {
     member
 }
 
-/// The roll of a cluster of three after some entry, changed.
+/// Returns the membership of a three-node cluster at index `applied`, modified by `change`.
 fn roll<R>(applied: u64, change: impl FnOnce(&mut BTreeMap<NodeId, Enrolled>) -> R) -> Roll {
     let mut nodes = founded(formed(3)).roll().nodes;
     change(&mut nodes);
@@ -49,7 +51,7 @@ fn hello(formation: &Formation) -> Hello {
 }
 
 #[test]
-fn three_blank_nodes_form_one_cluster_when_all_are_there() {
+fn three_uninitialized_nodes_form_a_cluster_once_all_are_connected() {
     let mut nodes: Vec<_> = (1..=3).map(|node| formation(node, 3)).collect();
     let hellos: Vec<_> = nodes.iter().map(hello).collect();
     nodes[0].met(hellos[1].clone()).unwrap();
@@ -62,7 +64,7 @@ fn three_blank_nodes_form_one_cluster_when_all_are_there() {
 }
 
 #[test]
-fn a_node_that_left_before_the_formation_is_waited_for() {
+fn formation_waits_for_a_node_that_disconnected() {
     let mut one = formation(1, 3);
     one.met(hello(&formation(2, 3))).unwrap();
     one.met(hello(&formation(3, 3))).unwrap();
@@ -71,17 +73,17 @@ fn a_node_that_left_before_the_formation_is_waited_for() {
 }
 
 #[test]
-fn a_single_node_forms_at_once() {
+fn a_single_node_forms_a_cluster_immediately() {
     assert_eq!(formation(1, 1).decide(), Decision::Form(founded(formed(1))));
 }
 
 #[test]
-fn a_recorded_formation_is_resumed_without_anybody() {
+fn a_persisted_formation_resumes_without_peers() {
     assert_eq!(member(1).decide(), Decision::Resume(founded(formed(3))));
 }
 
 #[test]
-fn a_node_that_missed_the_moment_joins_the_recorded_formation() {
+fn a_node_that_missed_the_formation_adopts_it() {
     let mut late = formation(3, 3);
     late.met(hello(&member(1))).unwrap();
     assert_eq!(late.decide(), Decision::Form(founded(formed(3))));
@@ -89,7 +91,7 @@ fn a_node_that_missed_the_moment_joins_the_recorded_formation() {
 }
 
 #[test]
-fn a_wiped_folder_stays_outside_even_if_it_meets_only_one_of_its_cluster() {
+fn a_wiped_node_does_not_join_even_if_it_meets_only_one_member() {
     let mut wiped = formation(3, 3);
     wiped.identity.store = StoreId(5);
     let cluster = formed(3).cluster;
@@ -102,7 +104,7 @@ fn a_wiped_folder_stays_outside_even_if_it_meets_only_one_of_its_cluster() {
 }
 
 #[test]
-fn a_wiped_folder_does_not_vote_beside_other_wiped_ones() {
+fn wiped_nodes_do_not_form_a_new_cluster_next_to_a_member() {
     let mut wiped = formation(3, 3);
     wiped.identity.store = StoreId(5);
     wiped.met(hello(&formation(2, 3))).unwrap();
@@ -111,13 +113,13 @@ fn a_wiped_folder_does_not_vote_beside_other_wiped_ones() {
 }
 
 #[test]
-fn a_wiped_folder_is_let_in_as_another_replica_once_its_store_is_on_the_roll() {
+fn a_wiped_node_joins_as_a_new_replica_once_its_data_directory_is_registered() {
     let mut wiped = formation(3, 3);
     wiped.identity.store = StoreId(5);
     let replaced = roll(9, |nodes| {
         nodes.insert(NodeId(3), Enrolled { store: StoreId(5), replica: ReplicaId(70), address: String::new() })
     });
-    // One that has not heard of it yet keeps nobody outside.
+    // A peer with an outdated membership does not prevent the join.
     assert!(wiped.met(hello(&member(1))).is_err());
     wiped.met(hello(&knowing(2, &replaced))).unwrap();
     let belonging = Belonging { formed: formed(3), joined: Some(replaced.clone()) };
@@ -125,9 +127,9 @@ fn a_wiped_folder_is_let_in_as_another_replica_once_its_store_is_on_the_roll() {
     wiped.recorded(belonging.clone());
     assert_eq!(wiped.decide(), Decision::Resume(belonging.clone()));
     let group = belonging.metadata_group();
-    assert!(group.voters.is_empty() && group.learners.is_empty(), "it knows no members but what its log says");
+    assert!(group.voters.is_empty() && group.learners.is_empty(), "a joining node learns the voters from the Raft log");
     assert_eq!(group.replicas[&NodeId(3)], ReplicaId(70));
-    // It shows what it knows, so that also the one that lags talks to it.
+    // The hello carries the new membership, so the lagging peer accepts it too.
     let mut lagging = member(1);
     lagging.met(hello(&wiped)).unwrap();
     assert_eq!(lagging.roll(), Some(&replaced));
@@ -136,7 +138,7 @@ fn a_wiped_folder_is_let_in_as_another_replica_once_its_store_is_on_the_roll() {
 }
 
 #[test]
-fn a_new_node_joins_once_it_is_on_the_roll_although_its_file_lists_one_more() {
+fn a_new_node_joins_once_added_even_though_its_config_lists_an_extra_node() {
     let mut fourth = formation(4, 4);
     assert!(fourth.met(hello(&member(1))).is_err());
     let outside = Outside { node: NodeId(4), store: store(4), cluster: formed(3).cluster, recorded: None };
@@ -147,17 +149,17 @@ fn a_new_node_joins_once_it_is_on_the_roll_although_its_file_lists_one_more() {
     });
     knowing(1, &added).judge(&hello(&fourth)).unwrap();
     fourth.met(hello(&knowing(1, &added))).unwrap();
-    let Decision::Form(belonging) = fourth.decide() else { panic!("it is on the roll") };
+    let Decision::Form(belonging) = fourth.decide() else { panic!("the node is a member and should join") };
     assert_eq!(belonging.metadata_group().replicas[&NodeId(4)], ReplicaId(70));
     fourth.recorded(belonging);
-    // Its own replica begins with entries from before it was added.
+    // Its replica first replays entries from before it was added.
     fourth.learned(roll(3, |_| ()));
     assert!(matches!(fourth.decide(), Decision::Resume(_)));
     knowing(1, &added).judge(&hello(&fourth)).unwrap();
 }
 
 #[test]
-fn a_node_that_is_not_among_the_initial_ones_forms_nothing() {
+fn a_node_outside_the_initial_list_does_not_form_a_cluster() {
     let mut fourth = formation(4, 3);
     assert!(matches!(fourth.decide(), Decision::Waiting { .. }));
     for node in 1..=3 {
@@ -167,7 +169,7 @@ fn a_node_that_is_not_among_the_initial_ones_forms_nothing() {
 }
 
 #[test]
-fn a_node_that_was_removed_is_refused_and_told_so() {
+fn a_removed_node_is_rejected_and_learns_of_its_removal() {
     let removed = roll(9, |nodes| nodes.remove(&NodeId(3)));
     let mut third = member(3);
     assert_eq!(knowing(1, &removed).judge(&hello(&third)), Err(HelloRefusal::UnknownNode { node: NodeId(3) }));
@@ -176,7 +178,7 @@ fn a_node_that_was_removed_is_refused_and_told_so() {
 }
 
 #[test]
-fn a_node_that_was_away_while_all_others_were_replaced_finds_its_cluster() {
+fn a_node_rejoins_after_all_other_nodes_were_replaced() {
     let all_new = roll(90, |nodes| {
         for node in [1, 2] {
             nodes.remove(&NodeId(node));
@@ -196,14 +198,14 @@ fn a_node_that_was_away_while_all_others_were_replaced_finds_its_cluster() {
 }
 
 #[test]
-fn a_hello_that_says_too_much_is_refused() {
+fn an_oversized_hello_is_rejected() {
     let mut swollen = hello(&member(2));
     let nodes = (1..=65)
         .map(|node| (NodeId(node), Enrolled { store: store(node), replica: ReplicaId(node), address: String::new() }));
     swollen.claim.as_mut().unwrap().roll = Roll { applied: Index(9), nodes: nodes.collect() };
     let mut one = member(1);
     assert_eq!(one.met(swollen), Err(HelloRefusal::Excessive { node: NodeId(2) }));
-    assert_eq!(one.roll().unwrap().applied, Index(0), "and not believed");
+    assert_eq!(one.roll().unwrap().applied, Index(0), "its membership must be ignored");
     let mut far = hello(&member(2));
     let nodes = &mut far.claim.as_mut().unwrap().roll.nodes;
     nodes.get_mut(&NodeId(3)).unwrap().address = "a".repeat(limits::ADDRESS_BYTES_MAX + 1);
@@ -214,7 +216,7 @@ fn a_hello_that_says_too_much_is_refused() {
 }
 
 #[test]
-fn a_copied_or_renamed_folder_is_refused() {
+fn a_data_directory_with_a_mismatched_identity_is_rejected() {
     let mut renamed = formation(2, 3);
     renamed.identity = member(1).identity;
     let why = FormError::OtherNode { folder: NodeId(1), configured: NodeId(2) };
@@ -234,7 +236,7 @@ fn two_processes_with_one_id_are_refused() {
 }
 
 #[test]
-fn blank_nodes_with_other_settings_wait_and_say_which_key_differs() {
+fn uninitialized_nodes_with_different_settings_wait_and_report_the_key() {
     for (theirs, key) in [(print(8, 2), "name"), (print(7, 3), "nodes"), (Fingerprint::default(), "name")] {
         let mut one = formation(1, 2);
         let mut other = hello(&formation(2, 2));
@@ -247,11 +249,11 @@ fn blank_nodes_with_other_settings_wait_and_say_which_key_differs() {
 }
 
 #[test]
-fn a_blank_node_with_other_settings_than_its_cluster_exits() {
+fn an_uninitialized_node_exits_if_its_settings_differ_from_the_clusters() {
     let mut one = formation(1, 3);
     one.settings.fingerprint = print(8, 3);
     assert!(one.met(hello(&member(2))).is_err());
-    let Decision::Refuse(why) = one.decide() else { panic!("it takes part") };
+    let Decision::Refuse(why) = one.decide() else { panic!("the node should exit") };
     let expected = FormError::OtherSettings { peer: NodeId(2), cluster: formed(3).cluster, key: "name".to_owned() };
     assert_eq!(why, expected);
 }
@@ -277,7 +279,7 @@ fn another_cluster_is_refused_on_both_sides() {
 }
 
 #[test]
-fn two_clusters_in_reach_of_a_blank_node_are_refused() {
+fn an_uninitialized_node_exits_if_it_finds_two_clusters() {
     let mut stores = formed(3).stores;
     stores.insert(NodeId(1), StoreId(5));
     let mut stranger = formation(2, 3);
@@ -289,7 +291,7 @@ fn two_clusters_in_reach_of_a_blank_node_are_refused() {
 }
 
 #[test]
-fn strangers_and_liars_are_refused() {
+fn unknown_nodes_and_inconsistent_claims_are_rejected() {
     let unknown = hello(&formation(9, 9));
     assert_eq!(member(1).judge(&unknown), Err(HelloRefusal::UnknownNode { node: NodeId(9) }));
     assert!(matches!(formation(1, 3).judge(&unknown), Err(HelloRefusal::UnknownNode { .. })));
@@ -299,7 +301,7 @@ fn strangers_and_liars_are_refused() {
 }
 
 #[test]
-fn an_older_life_does_not_replace_a_newer_one() {
+fn an_older_incarnation_does_not_replace_a_newer_one() {
     let mut one = formation(1, 2);
     one.met(formation(2, 2).hello(Boot(5))).unwrap();
     let mut older = formation(2, 2);
@@ -309,7 +311,7 @@ fn an_older_life_does_not_replace_a_newer_one() {
 }
 
 #[test]
-fn five_vote_and_the_others_learn() {
+fn the_metadata_group_has_five_voters_and_the_rest_are_learners() {
     let group = formed(7).metadata_group();
     assert_eq!(group.voters, (1..=5).map(ReplicaId).collect::<Vec<_>>());
     assert_eq!(group.learners, [ReplicaId(6), ReplicaId(7)]);

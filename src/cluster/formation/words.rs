@@ -1,4 +1,4 @@
-//! What nodes know and say of themselves when they form a cluster, join one or meet: plain data and how to compare it.
+//! The data types that nodes persist and exchange when they form or join a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +8,22 @@ use super::ages::Ages;
 use crate::id::{Boot, ClusterId, Index, NodeId, ReplicaId, StoreId};
 use crate::limits;
 
-/// A formation as each of its nodes records it, and every node that joined later. It never changes: its hash is the
-/// cluster's id.
+/// The record of a cluster's formation, stored by every founder and every node that joins later. It never changes, and its hash is the
+/// cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Formed {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its initial nodes and the data folders they had.
+    /// The initial nodes and their data directories.
     pub stores: BTreeMap<NodeId, StoreId>,
 }
 
 impl Formed {
-    /// The formation of these stores.
+    /// Creates the record and computes the cluster id.
     pub fn of(stores: BTreeMap<NodeId, StoreId>) -> Self {
         Self { cluster: cluster_id(&stores), stores }
     }
 
-    /// The metadata group of this formation, alike on every node.
+    /// Returns the initial metadata group, which is the same on every node.
     pub fn metadata_group(&self) -> MetadataGroup {
         let replicas: BTreeMap<_, _> = self.stores.keys().copied().zip((1..).map(ReplicaId)).collect();
         let ids: Vec<_> = replicas.values().copied().collect();
@@ -32,7 +31,7 @@ impl Formed {
         MetadataGroup { voters: voters.to_vec(), learners: learners.to_vec(), replicas }
     }
 
-    /// Who belongs to the cluster before its group has said anything.
+    /// Returns the membership before any entry has been applied.
     fn roll(&self) -> Roll {
         let replicas = self.metadata_group().replicas;
         let stores = self.stores.iter().zip(replicas.values());
@@ -43,18 +42,17 @@ impl Formed {
     }
 }
 
-/// Who is who in the metadata group, as a replica of it begins.
+/// The configuration with which a replica of the metadata group starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataGroup {
     /// The replica of each node.
     pub replicas: BTreeMap<NodeId, ReplicaId>,
-    /// Those that vote; none where this node joined: its log will tell.
+    /// Empty if this node joined later, because it learns the voters from the Raft log.
     pub voters: Vec<ReplicaId>,
-    /// Those that only follow.
     pub learners: Vec<ReplicaId>,
 }
 
-/// The id of the cluster that these stores form: XXH3-128 over node and store, little-endian, in order of the nodes.
+/// Computes the cluster id: XXH3-128 over each node id and data directory id, little-endian, in node order.
 pub fn cluster_id(stores: &BTreeMap<NodeId, StoreId>) -> ClusterId {
     let mut bytes = Vec::with_capacity(stores.len() * 24);
     for (node, store) in stores {
@@ -64,49 +62,46 @@ pub fn cluster_id(stores: &BTreeMap<NodeId, StoreId>) -> ClusterId {
     ClusterId(xxhash_rust::xxh3::xxh3_128(&bytes))
 }
 
-/// A node on the roll.
+/// A node's entry in the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
-    /// Its data folder.
     pub store: StoreId,
-    /// The replica of the metadata group that it runs.
+    /// The node's replica of the metadata group.
     pub replica: ReplicaId,
-    /// Where its peers reach it, for a node that was not told by its configuration; empty on the roll of the formation.
+    /// The peer address, for nodes whose configuration lacks it. Empty in the initial membership.
     pub address: String,
 }
 
-/// Who belongs to the cluster as of one entry of the metadata group. Of two rolls the one of the later entry is right.
+/// The cluster membership as of one entry of the metadata group. The membership with the higher index wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roll {
-    /// The entry; 0: nothing was applied, these are the nodes that formed the cluster.
+    /// The index of that entry, or 0 for the founding membership.
     pub applied: Index,
-    /// The nodes.
     pub nodes: BTreeMap<NodeId, Enrolled>,
 }
 
 impl Roll {
-    /// Whether the node belongs to the cluster with this data folder.
+    /// Returns whether `node` is a member with this data directory.
     pub fn knows(&self, node: NodeId, store: StoreId) -> bool {
         self.nodes.get(&node).is_some_and(|enrolled| enrolled.store == store || mutant!(WipedStoreVotes))
     }
 }
 
-/// How a node belongs to its cluster, as it records it.
+/// A node's persisted record of how it joined its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Belonging {
-    /// The formation.
     pub formed: Formed,
-    /// The roll on which the node found itself; `None`: it is as it was in the formation.
+    /// The membership with which the node joined, or `None` for a founder.
     pub joined: Option<Roll>,
 }
 
 impl Belonging {
-    /// Who belongs to the cluster as far as the node knew when it came to belong to it.
+    /// Returns the membership at the time the node joined.
     pub fn roll(&self) -> Roll {
         self.joined.clone().unwrap_or_else(|| self.formed.roll())
     }
 
-    /// The metadata group with which the node's replica begins.
+    /// Returns the configuration with which the node's metadata replica starts.
     pub fn metadata_group(&self) -> MetadataGroup {
         let Some(roll) = &self.joined else { return self.formed.metadata_group() };
         let replicas = roll.nodes.iter().map(|(node, enrolled)| (*node, enrolled.replica)).collect();
@@ -114,29 +109,28 @@ impl Belonging {
     }
 }
 
-/// What this node's disk says about it.
+/// The persisted identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its data folder.
     pub store: StoreId,
-    /// The node that the folder belongs to.
+    /// The node that owns the data directory.
     pub node: NodeId,
-    /// The cluster it belongs to; `None`: it is blank.
+    /// `None` while the node is uninitialized.
     pub belongs: Option<Belonging>,
 }
 
-/// Hashes of the settings that nodes must have alike, by key, so that one that differs can be named.
+/// Hashes of the settings that must match on all nodes. There is one per key, so a mismatch can be named.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
-    /// Settings that always count.
+    /// Settings that must always match.
     pub lasting: BTreeMap<String, u64>,
-    /// Settings that count among nodes that are to form a cluster: which nodes, how many copies. Once it is formed the
-    /// cluster's own state says so, and files may differ: that of a node that joins lists one more.
+    /// Settings that must match only during formation, such as the node list and the replication factor. Afterwards the cluster state is
+    /// authoritative and configuration files may differ; a joining node's file lists one more node.
     pub founding: BTreeMap<String, u64>,
 }
 
 impl Fingerprint {
-    /// The first key whose setting is not alike; `founding`: whether those of a formation count.
+    /// Returns the first key whose hash differs. Includes the formation-only settings if `founding` is set.
     pub fn differs(&self, other: &Self, founding: bool) -> Option<String> {
         let differs = |ours: &BTreeMap<String, u64>, theirs: &BTreeMap<String, u64>| {
             let keys: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
@@ -153,53 +147,48 @@ impl Fingerprint {
     }
 }
 
-/// What this node's configuration says.
+/// The configuration that cluster formation depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// This node.
     pub node: NodeId,
-    /// The nodes that form the cluster, or those of it that this node joins; this one may be among them.
+    /// The nodes that form the cluster, or the existing nodes that this node joins. May include this node.
     pub initial: BTreeSet<NodeId>,
-    /// Of the settings that must be alike everywhere.
     pub fingerprint: Fingerprint,
 }
 
-/// The cluster that a node says it belongs to.
+/// A node's claim to belong to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Its formation.
     pub formed: Formed,
-    /// The latest roll that the node knows.
+    /// The newest membership that the node knows.
     pub roll: Roll,
 }
 
 impl Claim {
-    /// Whether the cluster's id is that of its formation.
+    /// Returns whether the cluster id matches the hash of the formation.
     pub(super) fn adds_up(&self) -> bool {
         cluster_id(&self.formed.stores) == self.formed.cluster
     }
 }
 
-/// What nodes tell each other when they connect, and again when something of it changed.
+/// The handshake message, sent on connect and whenever its content changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The sender.
     pub node: NodeId,
-    /// Its data folder.
     pub store: StoreId,
-    /// Its life.
+    /// The sender's incarnation.
     pub boot: Boot,
-    /// Of its cluster settings.
     pub fingerprint: Fingerprint,
-    /// The cluster it belongs to; `None`: it is blank.
+    /// `None` if the sender is uninitialized.
     pub claim: Option<Claim>,
-    /// The ages of folders that it knows; `None` where its build tells none. They travel behind the rest.
+    /// The generations that the sender knows, or `None` for older builds. Encoded separately, after the other fields.
     #[serde(skip)]
     pub ages: Option<Ages>,
 }
 
 impl Hello {
-    /// Whether it says no more than a node can have to say.
+    /// Returns whether the hello is within the size limits.
     pub(super) fn is_bounded(&self) -> bool {
         let few = |claim: &Claim| {
             claim.formed.stores.len() <= limits::NODES_MAX

@@ -1,7 +1,8 @@
-//! A principal performs drawn operations, with its own credential and with every token that it creates. It must not end with more
-//! access than it started with, nor change what belongs to others.
+//! Privilege escalation tests. A principal performs random operations with its own credential and with every token that it creates. It must
+//! not gain access or change anything that belongs to others.
 //!
-//! Operations are decided as the routes decide them. Access is measured by probing, not by the comparison of grants under test.
+//! Operations are authorized the same way as in the HTTP routes. Access is measured by probing, independently of the grant comparison under
+//! test.
 
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -19,7 +20,7 @@ const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// No grant names this tenant.
 const UNNAMED: &str = "c";
 const LABELS: [&str; 2] = ["team", "app"];
-/// The labels that each stream has, all with the value `x`.
+/// The label names of each stream. All values are `x`.
 const STREAMS: [&[&str]; 4] = [&[], &["team"], &["app"], &LABELS];
 const TIMES: [i64; 4] = [0, 10, 20, i64::MAX - 1];
 
@@ -53,7 +54,7 @@ fn powers(identity: &Identity) -> Vec<Power> {
     powers
 }
 
-/// Whether a tenant with these limits can do something that it could not before.
+/// Returns whether the new limits allow anything that the old ones did not.
 fn is_looser(before: TenantLimits, after: TenantLimits) -> bool {
     let rose = |before: Option<u64>, after: Option<u64>| before.is_some() && (after.is_none() || after > before);
     let burst = |limits: TenantLimits| limits.rate().map(|rate| rate.burst);
@@ -63,7 +64,7 @@ fn is_looser(before: TenantLimits, after: TenantLimits) -> bool {
 }
 
 fn grant() -> impl Strategy<Value = Grant> {
-    // Most draws have an admin, since nobody else gets far.
+    // Favor the admin role, since most operations require it.
     let roles = prop_oneof![Just([Role::Admin].into()), btree_set(select(&Role::ALL[..]), 1..3)];
     let labels = prop_oneof![Just(Vec::new()), subsequence(&LABELS[..], 1..=2)];
     (roles, subsequence(&TENANTS[..], 0..=2), labels).prop_map(|(roles, tenants, labels)| {
@@ -103,29 +104,29 @@ fn holder(token: &Token) -> Identity {
     Identity { name: token.name.as_str().into(), grant: token.grant.clone(), expires: token.expires }
 }
 
-/// Checks the difference that one command made against what the principal started with.
+/// Checks the effect of one command against the principal's original access.
 fn check(principal: &Identity, before: &Cluster, after: &Cluster) -> Result<(), TestCaseError> {
     let held = powers(principal);
     let holds = |token: &Token| powers(&holder(token)).iter().all(|power| held.contains(power));
     for (hash, token) in after.access.tokens.iter().filter(|(hash, _)| !before.access.tokens.contains_key(hash)) {
-        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "it created {token:?}");
+        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "the principal created {token:?}");
         for now in TIMES.into_iter().filter(|now| principal.expires.is_some_and(|expires| expires <= *now)) {
             prop_assert!(after.access.identify(hash, now).is_err(), "{token:?} outlives its creator");
         }
     }
     for (_, token) in before.access.tokens.iter().filter(|(hash, _)| !after.access.tokens.contains_key(hash)) {
-        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "it revoked {token:?}");
+        prop_assert!(holds(token) && held.contains(&Power::Has(Role::Admin)), "the principal revoked {token:?}");
     }
     for tenant in TENANTS {
         let [old, new] = [before, after].map(|cluster| cluster.access.tenants.get(tenant).copied().unwrap_or_default());
         let owns = held.contains(&Power::Has(Role::Admin)) && held.contains(&Power::Reads(tenant, &[]));
         let lowers_own = owns && tenant != AUDIT_TENANT && !is_looser(old, new);
         let allowed = old == new || lowers_own || held.contains(&Power::ClusterWide(Role::Admin));
-        prop_assert!(allowed, "it changed the limits of {tenant} from {old:?} to {new:?}");
+        prop_assert!(allowed, "the principal changed the limits of {tenant} from {old:?} to {new:?}");
     }
     if (Cluster { access: before.access.clone(), applied: before.applied, ..after.clone() }) != *before {
         let is_unrestricted = principal.grant.tenants.is_empty() && principal.grant.matchers.is_empty();
-        prop_assert!(is_unrestricted && held.contains(&Power::Has(Role::Operate)), "it changed the cluster");
+        prop_assert!(is_unrestricted && held.contains(&Power::Has(Role::Operate)), "the principal changed the cluster");
     }
     Ok(())
 }
@@ -139,7 +140,7 @@ proptest! {
     })]
 
     #[test]
-    fn nobody_ends_with_more_access_than_it_started_with(
+    fn a_principal_cannot_escalate_its_privileges(
         (grant, expires) in (grant(), expiry()),
         of_others in vec(command(), 0..8),
         own in vec((any::<prop::sample::Index>(), command()), 1..24),

@@ -1,4 +1,4 @@
-//! Nodes and moves, command by command: what each does to the state, and what it is refused for.
+//! Tests of the node and move commands: their effects on the state and the conditions that reject them.
 
 use super::*;
 use crate::limits;
@@ -18,14 +18,14 @@ fn begin(cluster: &Cluster, shard: u32, add: Option<u64>, remove: Option<u64>) -
 
 fn begun(cluster: &mut Cluster, shard: u32, add: Option<u64>, remove: Option<u64>) -> Move {
     let command = begin(cluster, shard, add, remove);
-    let Applied::Began { begun } = apply(cluster, &command) else { panic!("it was refused") };
+    let Applied::Began { begun } = apply(cluster, &command) else { panic!("the command was rejected") };
     begun
 }
 
 fn ended(cluster: &mut Cluster, id: MoveId) {
     let epoch = Epoch(cluster.shards().epoch.0 + 1);
-    let Applied::Ended { epoch: now, .. } = apply(cluster, &Command::EndMove { id }) else { panic!("it was refused") };
-    assert_eq!(now, epoch, "the map changed");
+    let Applied::Ended { epoch: now, .. } = apply(cluster, &Command::EndMove { id }) else { panic!("the command was rejected") };
+    assert_eq!(now, epoch, "finishing a move must increment the epoch");
 }
 
 fn add(node: u64) -> Command {
@@ -36,7 +36,7 @@ fn replace(node: u64, store: u128) -> Command {
     Command::ReplaceStore { node: NodeId(node), store: StoreId(store) }
 }
 
-/// A cluster in which everything there can be is there.
+/// Returns a cluster with lost replicas, draining and removed nodes, and several kinds of moves.
 pub(super) fn busy() -> Cluster {
     let mut cluster = placed_on(6, 3);
     apply(&mut cluster, &add(7));
@@ -52,7 +52,7 @@ pub(super) fn busy() -> Cluster {
     cluster
 }
 
-/// One command of each kind.
+/// Returns one command of each kind.
 pub(super) fn everything(cluster: &Cluster) -> Vec<Command> {
     let node = NodeId(3);
     vec![
@@ -75,14 +75,14 @@ pub(super) fn everything(cluster: &Cluster) -> Vec<Command> {
 }
 
 #[test]
-fn a_replica_that_is_about_to_go_is_not_one_that_should_lead_unless_it_is_the_only_one() {
+fn a_leaving_replica_is_not_a_leader_candidate_unless_it_is_the_only_replica() {
     let mut cluster = placed_on(4, 3);
     let holders: Vec<NodeId> = cluster.placement(ShardId(0)).unwrap().replicas.keys().copied().collect();
     let spare = (1..=4).find(|node| !holders.contains(&NodeId(*node))).unwrap();
     begun(&mut cluster, 0, Some(spare), Some(holders[0].0));
     let staying = cluster.staying();
     let left: Vec<NodeId> = staying.placement(ShardId(0)).unwrap().replicas.keys().copied().collect();
-    assert_eq!(left, holders[1..], "it would hand over again at once");
+    assert_eq!(left, holders[1..], "a leaving replica must not be a leader candidate");
     assert_eq!(staying.shards[1..], cluster.shards().shards[1..]);
 
     let mut single = placed_on(2, 1);
@@ -91,7 +91,7 @@ fn a_replica_that_is_about_to_go_is_not_one_that_should_lead_unless_it_is_the_on
     assert_eq!(single.staying(), *single.shards());
 }
 
-/// Asks for everything that is derived from a state.
+/// Calls the accessors that derive data from the state.
 pub(super) fn look_at(cluster: &Cluster) {
     for (node, member) in cluster.members() {
         let _ = cluster.holds(*node, member.store);
@@ -111,8 +111,8 @@ fn a_replica_moves_from_one_node_to_another() {
     let under_way = begun(&mut cluster, 0, Some(4), Some(1));
     let (gone, come) = (under_way.remove.unwrap(), under_way.add.unwrap());
     assert_eq!(come, Seat { node: NodeId(4), replica: ReplicaId(highest.0 + 1) });
-    assert_eq!((cluster.shards().epoch, cluster.placement(ShardId(0))), (epoch, Some(&before)), "not moved yet");
-    assert_eq!(cluster.homes(ShardId(0)).len(), 4, "it is found already");
+    assert_eq!((cluster.shards().epoch, cluster.placement(ShardId(0))), (epoch, Some(&before)), "the placement must not change until the move ends");
+    assert_eq!(cluster.homes(ShardId(0)).len(), 4, "the joining replica must already have a location");
     assert_eq!(cluster.holds(NodeId(4), store(4))[&ShardId(0)], Duty::Joining(come.replica));
     assert_eq!(cluster.holds(NodeId(1), store(1))[&ShardId(0)], Duty::Leaving(gone.replica));
     let wanted = cluster.wanted(ShardId(0)).unwrap();
@@ -123,14 +123,14 @@ fn a_replica_moves_from_one_node_to_another() {
     assert_eq!(cluster.wanted(ShardId(0)), Some(wanted));
     assert!(
         cluster.founders(ShardId(0)).unwrap().iter().eq(before.replicas.values()),
-        "whoever comes late begins with them"
+        "the initial voters must not change"
     );
     let no_move = CommandRefusal::NoMove { id: under_way.id };
     assert_eq!(refused(&mut cluster, &Command::EndMove { id: under_way.id }), no_move);
 }
 
 #[test]
-fn a_cancelled_move_leaves_nothing_but_a_dead_replica_id() {
+fn a_cancelled_move_only_consumes_ids() {
     let mut cluster = placed_on(4, 3);
     let before = cluster.clone();
     let first = begun(&mut cluster, 0, Some(4), Some(1));
@@ -141,20 +141,20 @@ fn a_cancelled_move_leaves_nothing_but_a_dead_replica_id() {
 }
 
 #[test]
-fn a_dead_replica_goes_with_a_removal_that_is_confirmed_and_neither_comes_back() {
+fn an_extended_removal_permanently_removes_both_replicas() {
     let mut cluster = placed_on(4, 3);
     let shard = ShardId(0);
     let Move { id, .. } = begun(&mut cluster, 0, None, Some(2));
     let widen = |node: u64| Command::WidenMove { id, remove: NodeId(node) };
-    assert_eq!(refused(&mut cluster, &widen(3)), CommandRefusal::NotWidened { id }, "it can still be given up");
+    assert_eq!(refused(&mut cluster, &widen(3)), CommandRefusal::NotWidened { id }, "an unconfirmed move cannot be extended");
     apply(&mut cluster, &Command::ConfirmMove { id });
-    assert_eq!(refused(&mut cluster, &widen(2)), CommandRefusal::NotWidened { id }, "that one goes anyway");
+    assert_eq!(refused(&mut cluster, &widen(2)), CommandRefusal::NotWidened { id }, "that replica is already being removed");
     assert_eq!(refused(&mut cluster, &widen(4)), CommandRefusal::NotHeld { shard, node: NodeId(4) });
-    let Applied::Widened { widened } = apply(&mut cluster, &widen(3)) else { panic!("it was refused") };
+    let Applied::Widened { widened } = apply(&mut cluster, &widen(3)) else { panic!("the command was rejected") };
     let leaving: Vec<NodeId> = widened.leaving().map(|seat| seat.node).collect();
     assert_eq!(leaving, [NodeId(2), NodeId(3)]);
-    assert_eq!(apply(&mut cluster, &widen(3)), Applied::Nothing, "said again");
-    assert_eq!(refused(&mut cluster, &widen(1)), CommandRefusal::NotWidened { id }, "one is enough");
+    assert_eq!(apply(&mut cluster, &widen(3)), Applied::Nothing, "a duplicate command must be a no-op");
+    assert_eq!(refused(&mut cluster, &widen(1)), CommandRefusal::NotWidened { id }, "a removal can be extended only once");
     assert_eq!(refused(&mut cluster, &Command::CancelMove { id }), CommandRefusal::Confirmed { id });
     let remove = Command::RemoveNode { node: NodeId(3) };
     assert_eq!(refused(&mut cluster, &remove), CommandRefusal::InMove { node: NodeId(3), shard, id });
@@ -168,13 +168,13 @@ fn a_dead_replica_goes_with_a_removal_that_is_confirmed_and_neither_comes_back()
     for seat in widened.leaving() {
         assert!(!cluster.holds(seat.node, store(seat.node.0)).contains_key(&shard));
         let again = begun(&mut cluster, 0, Some(seat.node.0), None);
-        assert!(again.add.unwrap().replica > seat.replica.max(widened.also.unwrap().replica), "as another replica");
+        assert!(again.add.unwrap().replica > seat.replica.max(widened.also.unwrap().replica), "the node must get a new replica id");
         apply(&mut cluster, &Command::CancelMove { id: again.id });
     }
 }
 
 #[test]
-fn somebody_stays_whoever_goes_with_a_removal_and_voters_that_go_from_nodes_that_live_observe() {
+fn an_extended_removal_keeps_one_voter_and_removed_metadata_voters_become_observers() {
     let mut cluster = placed_on(5, 3);
     let Move { id, .. } = begun(&mut cluster, u32::MAX, None, Some(1));
     apply(&mut cluster, &Command::ConfirmMove { id });
@@ -193,7 +193,7 @@ fn somebody_stays_whoever_goes_with_a_removal_and_voters_that_go_from_nodes_that
 }
 
 #[test]
-fn moves_that_do_not_fit_are_refused() {
+fn invalid_moves_are_rejected() {
     let mut cluster = placed_on(4, 3);
     let shard = ShardId(0);
     let mut why = |shard: u32, add: Option<u64>, remove: Option<u64>| {
@@ -223,7 +223,7 @@ fn moves_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn the_last_replica_stays_and_there_are_never_more_than_may_be() {
+fn the_replica_count_stays_between_one_and_the_maximum() {
     let mut single = placed_on(3, 1);
     let last = begin(&single, 0, None, Some(1));
     assert_eq!(refused(&mut single, &last), CommandRefusal::LastReplica { shard: ShardId(0), node: NodeId(1) });
@@ -233,7 +233,7 @@ fn the_last_replica_stays_and_there_are_never_more_than_may_be() {
 }
 
 #[test]
-fn only_so_many_moves_are_under_way_at_once() {
+fn concurrent_moves_are_limited() {
     let mut cluster = Cluster::default();
     apply(&mut cluster, &form(9));
     let nodes = members(9).into_keys().collect();
@@ -254,12 +254,12 @@ fn only_so_many_moves_are_under_way_at_once() {
 }
 
 #[test]
-fn a_new_node_observes_the_metadata_group_and_may_come_to_vote() {
+fn a_new_node_observes_the_metadata_group_and_can_be_promoted() {
     let mut cluster = placed();
     let node = NodeId(4);
     let changed = Applied::NodeChanged { node, state: MemberState::Active };
     assert_eq!(apply(&mut cluster, &add(4)), changed);
-    assert_eq!(apply(&mut cluster, &add(4)), Applied::Nothing, "said again");
+    assert_eq!(apply(&mut cluster, &add(4)), Applied::Nothing, "a duplicate command must be a no-op");
     let duties = cluster.holds(node, store(4));
     let Some(Duty::Observer(observer)) = duties.get(&METADATA).copied() else { panic!("{duties:?}") };
     assert_eq!(duties.len(), 1);
@@ -270,18 +270,18 @@ fn a_new_node_observes_the_metadata_group_and_may_come_to_vote() {
     );
     let highest = cluster.replica_ids().highest();
     let under_way = begun(&mut cluster, u32::MAX, Some(4), Some(1));
-    assert_eq!(under_way.add.unwrap().replica, observer, "it keeps its log and its id");
+    assert_eq!(under_way.add.unwrap().replica, observer, "a promoted observer keeps its Raft log and id");
     assert_eq!(cluster.replica_ids().highest(), highest);
     assert_eq!(cluster.holds(node, store(4))[&METADATA], Duty::Joining(observer));
     let wanted = cluster.wanted(METADATA).unwrap();
     ended(&mut cluster, under_way.id);
     assert_eq!(cluster.holds(node, store(4))[&METADATA], Duty::Voter(observer));
-    assert_eq!(cluster.holds(NodeId(1), store(1))[&METADATA], Duty::Observer(ReplicaId(1)), "it goes on following");
+    assert_eq!(cluster.holds(NodeId(1), store(1))[&METADATA], Duty::Observer(ReplicaId(1)), "a removed voter becomes an observer");
     assert_eq!(cluster.wanted(METADATA), Some(wanted));
 }
 
 #[test]
-fn nodes_that_cannot_be_added_are_refused() {
+fn invalid_new_nodes_are_rejected() {
     let mut cluster = placed();
     assert_eq!(refused(&mut Cluster::default(), &add(4)), CommandRefusal::NotFormed);
     assert_eq!(refused(&mut cluster, &add(0)), CommandRefusal::NodeId { node: NodeId(0) });
@@ -304,7 +304,7 @@ fn nodes_that_cannot_be_added_are_refused() {
 }
 
 #[test]
-fn a_node_is_drained_and_removed_and_its_id_is_never_given_out_again() {
+fn a_node_is_drained_and_removed_and_its_id_is_never_reused() {
     let mut cluster = placed_on(4, 1);
     let node = NodeId(4);
     let drain = Command::DrainNode { node };
@@ -339,7 +339,7 @@ fn a_node_is_drained_and_removed_and_its_id_is_never_given_out_again() {
 }
 
 #[test]
-fn a_node_with_another_store_has_lost_its_replicas_and_may_get_new_ones_of_the_same_shards() {
+fn replacing_a_data_directory_loses_its_replicas_and_allows_new_ones_on_the_same_node() {
     let mut cluster = placed();
     let node = NodeId(3);
     let before = cluster.clone();
@@ -347,12 +347,12 @@ fn a_node_with_another_store_has_lost_its_replicas_and_may_get_new_ones_of_the_s
     assert_eq!(old.len(), 5, "four shards and the metadata group");
     assert_eq!(apply(&mut cluster, &replace(3, 777)), Applied::StoreReplaced { node, lost: 5 });
     assert_eq!(cluster.lost(), &old);
-    assert!(cluster.shards().epoch > before.shards().epoch, "what was planned before is outdated");
-    assert_eq!(apply(&mut cluster, &replace(3, 777)), Applied::Nothing, "said again");
-    assert_eq!(cluster.holds(node, store(3)), BTreeMap::new(), "the old folder runs nothing");
+    assert!(cluster.shards().epoch > before.shards().epoch, "earlier plans must be invalidated");
+    assert_eq!(apply(&mut cluster, &replace(3, 777)), Applied::Nothing, "a duplicate command must be a no-op");
+    assert_eq!(cluster.holds(node, store(3)), BTreeMap::new(), "the old data directory must run no replicas");
     let observer = Duty::Observer(cluster.replica_ids().highest());
     assert_eq!(cluster.holds(node, StoreId(777)), BTreeMap::from([(METADATA, observer)]));
-    assert!(cluster.homes(ShardId(0)).values().all(|home| *home != node), "there is nobody to send to");
+    assert!(cluster.homes(ShardId(0)).values().all(|home| *home != node), "a lost replica must have no location");
     for shard in [0, u32::MAX] {
         let under_way = begun(&mut cluster, shard, Some(3), Some(3));
         let (come, gone) = (under_way.add.unwrap(), under_way.remove.unwrap());
@@ -360,7 +360,7 @@ fn a_node_with_another_store_has_lost_its_replicas_and_may_get_new_ones_of_the_s
         assert_eq!(cluster.holds(node, StoreId(777))[&ShardId(shard)], Duty::Joining(come.replica));
         ended(&mut cluster, under_way.id);
         assert_eq!(cluster.holds(node, StoreId(777))[&ShardId(shard)], Duty::Voter(come.replica));
-        assert!(!cluster.lost().contains(&gone.replica), "it has no seat any more");
+        assert!(!cluster.lost().contains(&gone.replica), "a removed replica must leave the lost set");
     }
     assert_eq!(cluster.wanted(METADATA).unwrap().learners, BTreeSet::new());
     let taken = CommandRefusal::StoreUsed { store: store(2), node: NodeId(2) };
@@ -369,7 +369,7 @@ fn a_node_with_another_store_has_lost_its_replicas_and_may_get_new_ones_of_the_s
 }
 
 #[test]
-fn a_store_that_is_lost_while_a_replica_joins_takes_that_replica_with_it() {
+fn replacing_a_data_directory_also_loses_a_joining_replica() {
     for shard in [0, u32::MAX] {
         let mut cluster = placed_on(3, 3);
         apply(&mut cluster, &add(4));
@@ -380,7 +380,7 @@ fn a_store_that_is_lost_while_a_replica_joins_takes_that_replica_with_it() {
         assert_eq!(cluster.holds(NodeId(4), StoreId(777)), BTreeMap::from([(METADATA, observer)]));
         let mut ended_anyway = cluster.clone();
         ended(&mut ended_anyway, under_way.id);
-        assert_eq!(ended_anyway.lost(), &BTreeSet::from([come]), "the group had taken it in already");
+        assert_eq!(ended_anyway.lost(), &BTreeSet::from([come]), "the lost replica had already become a voter");
         assert_eq!(ended_anyway.holds(NodeId(4), StoreId(777)), BTreeMap::from([(METADATA, observer)]));
         apply(&mut cluster, &Command::CancelMove { id: under_way.id });
         assert_eq!(cluster.lost(), &BTreeSet::new());
@@ -388,7 +388,7 @@ fn a_store_that_is_lost_while_a_replica_joins_takes_that_replica_with_it() {
 }
 
 #[test]
-fn the_number_of_copies_is_one_three_or_five_and_no_more_than_nodes() {
+fn the_replication_factor_is_one_three_or_five_and_at_most_the_node_count() {
     let mut cluster = placed();
     assert_eq!(cluster.copies(), 3);
     assert_eq!(apply(&mut cluster, &Command::SetReplication { copies: 1 }), Applied::ReplicationSet { copies: 1 });
@@ -401,7 +401,7 @@ fn the_number_of_copies_is_one_three_or_five_and_no_more_than_nodes() {
 }
 
 #[test]
-fn a_cluster_whose_numbers_are_spent_refuses_what_would_take_another() {
+fn commands_that_need_a_new_id_are_rejected_once_ids_are_exhausted() {
     let mut cluster = placed_on(4, 3);
     cluster.replica_ids = ReplicaIds::after(ReplicaId(u64::MAX));
     let commands = [begin(&cluster, 0, Some(4), Some(1)), add(9), replace(3, 777)];
@@ -411,7 +411,7 @@ fn a_cluster_whose_numbers_are_spent_refuses_what_would_take_another() {
 }
 
 #[test]
-fn everything_there_can_be_comes_back_from_a_snapshot() {
+fn a_state_with_moves_and_lost_replicas_round_trips() {
     let cluster = busy();
     assert!(cluster.moves().len() == 3 && cluster.moves().values().any(|under_way| under_way.also.is_some()));
     assert!(!cluster.lost().is_empty() && !cluster.draining().is_empty());

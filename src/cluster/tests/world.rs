@@ -1,6 +1,6 @@
-//! A cluster to which everything happens that may: nodes go, come back, are wiped, join, drain and leave, shards grow, and
-//! moves begin, end and are given up in any order. After each step what must always hold is looked at; in the end
-//! nothing more happens, and the plan must come to rest.
+//! A randomized model test of the cluster state and the move planner. Nodes fail, recover, are wiped, join, drain and leave; shards grow;
+//! and moves start, finish and are cancelled in any order. Invariants are checked after every step. Finally the faults stop, and the plan
+//! must converge.
 
 use proptest::sample::Index as Pick;
 
@@ -12,7 +12,8 @@ const GRACE_MS: u64 = 3_000;
 const STEP_MS: u64 = 1_000;
 const SHARD_BYTES: u64 = 1 << 30;
 const BYTES_MAX: u64 = 1 << 40;
-/// Rounds in which the plan must come to rest: each ends every move that was begun, and there are at most so many seats.
+/// The number of rounds within which the plan must converge. Each round finishes all running moves, and there are at most this many
+/// replicas.
 const ROUNDS_MAX: usize = 200;
 
 #[derive(Clone, Debug)]
@@ -59,12 +60,12 @@ struct World {
     cluster: Cluster,
     zones: bool,
     now: u64,
-    /// Since when each node that is gone is.
+    /// The time since which each unreachable node has been unreachable.
     gone: BTreeMap<NodeId, u64>,
     full: BTreeSet<NodeId>,
     bytes: BTreeMap<ShardId, u64>,
     given_up: BTreeSet<ReplicaId>,
-    /// Every replica that ever was.
+    /// Every replica id ever allocated.
     used: BTreeSet<ReplicaId>,
     next_node: u64,
     next_store: u128,
@@ -104,7 +105,7 @@ impl World {
         placement.replicas.values().filter(|replica| live.contains(replica)).count() * 2 > placement.replicas.len()
     }
 
-    /// Whether all groups can go on, now and once their moves have ended.
+    /// Returns whether every group has a live majority, both now and after its move.
     fn is_bearable(&self) -> bool {
         self.groups().iter().all(|placement| {
             let after = self.cluster.moves().get(&placement.shard).map(|under_way| under_way.outcome(placement));
@@ -151,11 +152,11 @@ impl World {
 
     fn plan(&self) -> Vec<Wish> {
         let wishes = plan_moves(&self.observed(), &self.desired());
-        assert_eq!(wishes, plan_moves(&self.observed(), &self.desired()), "the same for the same facts");
+        assert_eq!(wishes, plan_moves(&self.observed(), &self.desired()), "planning must be deterministic");
         wishes
     }
 
-    /// Whether this node may be given a replica, in the words of the rule.
+    /// Returns whether `node` may be given a replica. Restates the rule independently of the planner.
     fn may_take(&self, node: NodeId, placement: &Placement, remove: Option<NodeId>) -> bool {
         let active = self.cluster.members().get(&node).is_some_and(|member| member.state == MemberState::Active);
         let room = !self.full.contains(&node) || placement.shard == ShardId::METADATA;
@@ -170,12 +171,12 @@ impl World {
             || self.cluster.lost().contains(&replica)
     }
 
-    /// Begins what is wished; each wish must be one that may be.
+    /// Checks that a proposed move is valid, and starts it.
     fn begin(&mut self, wish: Wish) {
         let Wish { shard, add, remove, why } = wish;
         let placement = self.cluster.placement(shard).unwrap().clone();
         assert!(self.has_majority(&placement), "{wish:?} could not be committed");
-        assert!(add.is_none_or(|node| self.may_take(node, &placement, remove)), "{wish:?} is no node for it");
+        assert!(add.is_none_or(|node| self.may_take(node, &placement, remove)), "{wish:?} has an ineligible target node");
         let draining = |node: NodeId| self.cluster.draining().contains(&node);
         let replica = remove.map(|node| (node, placement.replicas[&node]));
         let others_dead = || placement.replicas.iter().any(|(node, replica)| self.is_dead(*node, *replica));
@@ -186,19 +187,19 @@ impl World {
             MoveReason::Rebalance => !others_dead(),
             MoveReason::Requested => false,
         };
-        assert!(right, "{wish:?} has no reason");
+        assert!(right, "{wish:?} is not justified by its reason");
         let expects = self.cluster.shards().epoch;
         let observers = self.cluster.observers.clone();
         let outcome = apply(&mut self.cluster, &Command::BeginMove { shard, add, remove, why, expects });
         let Applied::Began { begun } = outcome else { panic!("{wish:?}: {outcome:?}") };
         if let Some(come) = begun.add {
             let promoted = shard == ShardId::METADATA && observers.get(&come.node) == Some(&come.replica);
-            assert!(promoted || self.used.insert(come.replica), "replica {} was used before", come.replica);
+            assert!(promoted || self.used.insert(come.replica), "replica id {} was reused", come.replica);
         }
         assert!(self.has_majority(&begun.outcome(&placement)), "{wish:?} leaves no majority");
     }
 
-    /// Ends a move as the group would: only where old and new voters can agree on it and the new one has caught up.
+    /// Finishes a move if a real group could: the old and new voters both have a live majority, and the new replica is live.
     fn end(&mut self, under_way: Move) -> bool {
         let placement = self.cluster.placement(under_way.shard).unwrap().clone();
         let live = self.live(under_way.shard);
@@ -212,7 +213,7 @@ impl World {
         able
     }
 
-    /// Something that happens to the cluster, unless it could not bear it.
+    /// Applies a fault, and reverts it if a group would lose its majority.
     fn trouble(&mut self, change: impl FnOnce(&mut Self)) {
         let before = (self.cluster.clone(), self.gone.clone(), self.given_up.clone(), self.used.clone());
         change(self);
@@ -231,14 +232,14 @@ impl World {
         (!moves.is_empty()).then(|| moves[pick.index(moves.len())])
     }
 
-    /// A command that may be refused.
+    /// Applies a command that may be rejected.
     fn order(&mut self, command: &Command) {
         let before = self.cluster.clone();
         if let Applied::Refused { .. } = apply(&mut self.cluster, command) {
             assert_eq!(
                 Cluster { applied: before.applied, ..self.cluster.clone() },
                 before,
-                "a refusal changes nothing"
+                "a rejected command must not change the state"
             );
         }
         let new = self.used.last().map_or(1, |last| last.0 + 1)..=self.cluster.replica_ids().highest().0;
@@ -315,7 +316,7 @@ impl World {
         self.look();
     }
 
-    /// What always holds.
+    /// Checks the invariants.
     fn look(&self) {
         let cluster = &self.cluster;
         assert!(self.is_bearable(), "a group lost its majority");
@@ -328,16 +329,16 @@ impl World {
                 members.filter_map(|(node, member)| Some((*node, *cluster.holds(*node, member.store).get(&shard)?)));
             let runs: BTreeMap<_, _> = duties.map(|(node, duty)| (duty.replica(), node)).collect();
             let homes = cluster.homes(shard);
-            assert_eq!(runs, homes, "everybody runs what others send to, and nothing else");
+            assert_eq!(runs, homes, "replica assignments must match replica locations");
             let wanted = cluster.wanted(shard).unwrap();
             assert!(wanted.voters.is_disjoint(&wanted.learners) && !wanted.voters.is_empty());
         }
         let roll = cluster.roll().unwrap();
         let present = cluster.members().values().filter(|member| member.state != MemberState::Removed);
-        assert_eq!(roll.nodes.len(), present.count(), "everybody has a replica of the metadata group");
+        assert_eq!(roll.nodes.len(), present.count(), "every member must have a replica of the metadata group");
     }
 
-    /// Nothing more happens, but what is planned is done.
+    /// Executes planned moves, without further faults, until none are left.
     fn settle(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.now += GRACE_MS;
@@ -357,10 +358,10 @@ impl World {
                 self.begin(wish);
             }
         }
-        panic!("the plan goes on and on: {:?}", self.plan());
+        panic!("the plan does not converge: {:?}", self.plan());
     }
 
-    /// What holds when there is nothing left to plan.
+    /// Checks the conditions that must hold once the plan has converged.
     fn at_rest(&self) {
         let mut well = true;
         for placement in self.groups() {
@@ -368,13 +369,13 @@ impl World {
             let spare = |remove| nodes().any(|node| self.may_take(*node, &placement, remove));
             for (node, replica) in &placement.replicas {
                 let bad = self.is_dead(*node, *replica) || self.cluster.draining().contains(node);
-                assert!(!bad || !spare(Some(*node)), "{} could leave node {node}", placement.shard);
+                assert!(!bad || !spare(Some(*node)), "{} should have moved off node {node}", placement.shard);
                 well &= !bad;
             }
             let copies = self.cluster.copies() as usize;
             if placement.shard != ShardId::METADATA {
-                assert!(placement.replicas.len() >= copies || !spare(None), "{} could have more", placement.shard);
-                assert!(placement.replicas.len() <= copies, "{} has too many", placement.shard);
+                assert!(placement.replicas.len() >= copies || !spare(None), "{} has too few replicas although a node is available", placement.shard);
+                assert!(placement.replicas.len() <= copies, "{} has too many replicas", placement.shard);
                 well &= placement.replicas.len() == copies;
             }
             well &= !spare(None) || placement.shard != ShardId::METADATA || placement.replicas.len() >= 5;
@@ -401,7 +402,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_majorities_live_no_replica_returns_and_the_plan_comes_to_rest(
+    fn random_faults_keep_majorities_never_reuse_replica_ids_and_converge(
         nodes in 1..=7_u64,
         shards in 1..=8_u32,
         copies in prop_oneof![Just(1_usize), Just(3), Just(5)],
@@ -418,7 +419,7 @@ proptest! {
 }
 
 #[test]
-fn a_fifth_node_takes_its_share_and_a_drained_one_keeps_nothing() {
+fn a_new_node_takes_its_share_and_a_drained_node_ends_up_empty() {
     let mut world = World::new(4, 16, 3, false);
     world.settle();
     world.take(Step::Join(0));
@@ -447,17 +448,17 @@ fn a_lost_node_is_replaced_only_after_the_grace_period() {
     assert!(!wishes.is_empty() && wishes.iter().all(|wish| wish.why == MoveReason::Rehome), "{wishes:?}");
     world.settle();
     let holds = |placement: &Placement| placement.replicas.contains_key(&NodeId(1));
-    assert!(!world.groups().iter().any(holds), "also the metadata group gives it up, since three others vote");
+    assert!(!world.groups().iter().any(holds), "the node must also leave the metadata group, which has three other voters");
 }
 
 #[test]
-fn where_there_is_no_spare_node_a_dead_replica_stays_where_it_is() {
+fn a_dead_replica_is_kept_if_there_is_no_spare_node() {
     let mut world = World::new(3, 8, 3, false);
     world.gone.insert(NodeId(1), 0);
     world.now = 10 * GRACE_MS;
     assert!(world.plan().is_empty());
     world.gone.clear();
-    // Wiped, the same node is the spare one.
+    // Once wiped, the same node can take the new replica.
     world.order(&Command::ReplaceStore { node: NodeId(1), store: StoreId(77) });
     let wishes = world.plan();
     assert!(wishes.iter().any(|wish| wish.add == Some(NodeId(1)) && wish.remove == Some(NodeId(1))), "{wishes:?}");

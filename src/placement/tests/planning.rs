@@ -1,11 +1,11 @@
-//! Plans, case by case; what holds for all of them is tested where commands carry them out, with the metadata group.
+//! Example-based tests of the move planner. Its general invariants are tested in `cluster`, where commands execute the moves.
 
 use super::*;
 
 const GRACE_MS: u64 = 1_000;
 const GIB: u64 = 1 << 30;
 
-/// What a plan is made of, and a way to change it.
+/// Mutable inputs of the planner.
 #[derive(Clone, Debug)]
 struct Scene {
     nodes: BTreeMap<NodeId, NodeView>,
@@ -20,7 +20,7 @@ struct Scene {
 }
 
 impl Scene {
-    /// Shards on the first nodes, the metadata group on as many as it may, and nodes that hold nothing yet.
+    /// Places the shards on the first `holding` nodes and adds `spare` empty nodes. The metadata group has as many voters as allowed.
     fn new(holding: u64, shards: u32, copies: usize, spare: u64) -> Self {
         let map = plan(holding, shards, copies);
         let view =
@@ -42,7 +42,7 @@ impl Scene {
         scene
     }
 
-    /// What each node holds.
+    /// Recomputes the bytes stored on each node.
     fn weigh(&mut self) {
         for (node, view) in &mut self.nodes {
             let held = self.map.shards.iter().filter(|placement| placement.replicas.contains_key(node));
@@ -83,7 +83,7 @@ impl Scene {
         plan_moves(&observed, &Desired::new(self.copies, GRACE_MS, true))
     }
 
-    /// The wishes as shard, where to, where from; without the metadata group.
+    /// Returns the proposed moves as `(shard, to, from)`, excluding the metadata group.
     fn of_shards(&self) -> Vec<(u32, Option<u64>, Option<u64>)> {
         let wishes = self.wishes().into_iter().filter(|wish| wish.shard != ShardId::METADATA);
         wishes.map(|wish| (wish.shard.0, wish.add.map(|node| node.0), wish.remove.map(|node| node.0))).collect()
@@ -109,7 +109,7 @@ impl Scene {
         self.weigh();
     }
 
-    /// Plans and carries out until nothing is left; how many moves that took.
+    /// Plans and applies moves until none are left, and returns their number.
     fn settle(&mut self) -> usize {
         let mut moves = 0;
         for _ in 0..500 {
@@ -120,7 +120,7 @@ impl Scene {
             moves += wishes.len();
             wishes.iter().for_each(|wish| self.carry_out(wish));
         }
-        panic!("the plan goes on and on: {:?}", self.wishes());
+        panic!("the plan does not converge: {:?}", self.wishes());
     }
 
     fn held(&self) -> BTreeMap<NodeId, usize> {
@@ -130,14 +130,14 @@ impl Scene {
 }
 
 #[test]
-fn a_cluster_that_is_well_is_left_alone() {
+fn a_healthy_cluster_needs_no_moves() {
     assert_eq!(Scene::new(3, 16, 3, 0).wishes().len(), 0);
     assert_eq!(Scene::new(5, 16, 3, 0).wishes().len(), 0);
     assert_eq!(Scene::new(1, 16, 1, 0).wishes().len(), 0);
 }
 
 #[test]
-fn a_node_that_is_gone_counts_as_dead_after_the_grace_period() {
+fn an_unreachable_node_counts_as_dead_after_the_grace_period() {
     let mut scene = Scene::new(3, 1, 3, 1);
     scene.node(2).gone_ms = Some(GRACE_MS - 1);
     assert_eq!(scene.of_shards(), []);
@@ -151,14 +151,14 @@ fn a_node_that_is_gone_counts_as_dead_after_the_grace_period() {
 }
 
 #[test]
-fn a_replica_whose_store_is_lost_may_come_to_the_same_node_again() {
+fn a_lost_replica_can_be_replaced_on_the_same_node() {
     let mut scene = Scene::new(3, 1, 3, 0);
     scene.lost.insert(scene.replica(0, 3));
     assert_eq!(scene.of_shards(), [(0, Some(3), Some(3))]);
 }
 
 #[test]
-fn where_a_dead_replica_has_nowhere_to_go_another_is_seen_to() {
+fn a_dead_replica_without_a_target_does_not_block_another() {
     let mut scene = Scene::new(5, 1, 5, 0);
     scene.node(1).gone_ms = Some(GRACE_MS);
     scene.lost.insert(scene.replica(0, 4));
@@ -166,7 +166,7 @@ fn where_a_dead_replica_has_nowhere_to_go_another_is_seen_to() {
 }
 
 #[test]
-fn a_replica_that_was_given_up_goes_elsewhere_at_once() {
+fn a_replica_that_exhausted_its_restart_budget_is_moved_immediately() {
     let mut scene = Scene::new(3, 2, 3, 1);
     scene.given_up.insert(scene.replica(1, 2));
     let wish = Wish { shard: ShardId(1), add: Some(NodeId(4)), remove: Some(NodeId(2)), why: MoveReason::GivenUp };
@@ -174,7 +174,7 @@ fn a_replica_that_was_given_up_goes_elsewhere_at_once() {
 }
 
 #[test]
-fn what_is_dead_goes_before_what_drains_and_that_before_wrong_numbers() {
+fn dead_replicas_take_priority_over_draining_and_draining_over_replica_count() {
     let mut scene = Scene::new(3, 1, 3, 3);
     scene.copies = 5;
     assert!(scene.wishes().iter().all(|wish| wish.why == MoveReason::Replication));
@@ -197,11 +197,11 @@ fn without_a_majority_or_a_spare_node_nothing_is_planned() {
     let mut scene = Scene::new(3, 4, 3, 1);
     scene.node(1).state = MemberState::Draining;
     scene.node(4).has_room = false;
-    assert_eq!(scene.of_shards(), [], "no room");
+    assert_eq!(scene.of_shards(), [], "no disk space");
 }
 
 #[test]
-fn one_too_many_goes_from_the_fullest_node_but_never_a_live_one_before_one_that_is_not() {
+fn a_surplus_replica_is_removed_from_an_unreachable_node_first_and_otherwise_from_the_fullest() {
     let mut scene = Scene::new(3, 1, 3, 2);
     scene.copies = 1;
     scene.node(2).bytes = 9 * GIB;
@@ -213,7 +213,7 @@ fn one_too_many_goes_from_the_fullest_node_but_never_a_live_one_before_one_that_
 }
 
 #[test]
-fn a_replica_goes_where_zones_are_spread_best_then_where_least_is_held() {
+fn the_target_is_chosen_by_zone_spread_and_then_by_load() {
     let mut scene = Scene::new(3, 1, 3, 3);
     for (node, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "c"), (6, "c")] {
         scene.node(node).zone = zone.to_owned();
@@ -229,7 +229,7 @@ fn a_replica_goes_where_zones_are_spread_best_then_where_least_is_held() {
 }
 
 #[test]
-fn one_node_takes_no_more_than_a_few_replicas_at_a_time() {
+fn concurrent_moves_to_one_node_are_limited() {
     let mut scene = Scene::new(3, 16, 3, 1);
     scene.metadata.replicas.remove(&NodeId(4));
     scene.node(1).gone_ms = Some(GRACE_MS);
@@ -251,7 +251,7 @@ fn one_node_takes_no_more_than_a_few_replicas_at_a_time() {
 }
 
 #[test]
-fn the_metadata_group_votes_on_as_many_nodes_as_can_be_had() {
+fn the_metadata_group_has_a_voter_on_every_usable_node() {
     let mut scene = Scene::new(3, 1, 3, 1);
     scene.metadata.replicas.remove(&NodeId(4));
     let wish = |add: Option<u64>, remove: Option<u64>, why| Wish {
@@ -263,14 +263,14 @@ fn the_metadata_group_votes_on_as_many_nodes_as_can_be_had() {
     assert_eq!(scene.wishes(), [wish(Some(4), None, MoveReason::Replication)]);
     scene.carry_out(&wish(Some(4), None, MoveReason::Replication));
     scene.node(1).gone_ms = Some(GRACE_MS);
-    assert_eq!(scene.wishes()[0], wish(None, Some(1), MoveReason::Rehome), "three are left");
+    assert_eq!(scene.wishes()[0], wish(None, Some(1), MoveReason::Rehome), "three voters remain");
     scene.carry_out(&wish(None, Some(1), MoveReason::Rehome));
     scene.node(2).gone_ms = Some(GRACE_MS);
-    assert_eq!(scene.wishes(), [], "the third may come back");
+    assert_eq!(scene.wishes(), [], "the third voter may recover");
 }
 
 #[test]
-fn nothing_is_evened_out_while_something_is_wrong() {
+fn nothing_is_rebalanced_while_a_repair_is_pending() {
     let mut scene = Scene::new(3, 8, 3, 1);
     assert!(scene.wishes().iter().all(|wish| wish.why == MoveReason::Rebalance) && !scene.wishes().is_empty());
     scene.node(4).has_room = false;
@@ -288,7 +288,7 @@ fn a_node_that_joins_takes_its_share_of_replicas_and_bytes() {
     let moves = scene.settle();
     assert!(spread(&scene.held()) <= 1, "{:?}", scene.held());
     let held: Vec<u64> = scene.nodes.values().map(|view| view.bytes / GIB).collect();
-    assert!(held.iter().max().unwrap() - held.iter().min().unwrap() <= 6, "of 24 on average: {held:?}");
+    assert!(held.iter().max().unwrap() - held.iter().min().unwrap() <= 6, "GiB per node, with a mean of 24: {held:?}");
     assert!(moves <= 16, "{moves} moves for a share of nine");
 }
 
@@ -296,7 +296,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn evening_out_comes_to_rest_with_zones_replicas_and_bytes_spread(
+    fn rebalancing_converges_and_spreads_zones_replicas_and_bytes(
         holding in 3..=8_u64,
         spare in 0..=3_u64,
         shards in 1..=24_u32,
