@@ -208,7 +208,7 @@ impl Running {
 
     /// Lets others lead, and waits a moment for it.
     async fn hand_over(&self) {
-        self.site.board.leave();
+        self.site.board.begin_shutdown();
         let handed = async {
             while leave_leadership(&self.site) {
                 tokio::time::sleep(limits::HAND_OVER_POLL).await;
@@ -297,7 +297,7 @@ impl Handles {
         let tree = TreeHandle::new(identity, clock, config.node.fault_injection);
         let board = Board::new(node, config.cluster.shards, &tree);
         if config.node.authentication {
-            board.require_fresh_state();
+            board.freshness().require();
         }
         let links = Links::new(node, &tree, &peers_of(config), now);
         Self { tree, board, links, build: Build::default() }
@@ -322,7 +322,7 @@ pub async fn start(
     listening: Option<Listening>,
 ) -> Result<Running, ActorError> {
     let Handles { tree, board, links, build } = handles;
-    board.knows_level(config.node.id, Level(build.protocol.newest));
+    board.peers().set_supported_version(config.node.id, Level(build.protocol.newest));
     let build = Arc::new(build);
     let plan = env.knobs.memory.unwrap_or_else(|| MemoryPlan::of(config.node.memory_bytes.0));
     let memory = Accounts::new(plan);

@@ -65,11 +65,6 @@ impl PeerMethods {
             None => call.answer.send(Err(Fault::of(FaultCode::UnknownMethod))),
         }
     }
-
-    #[cfg(test)]
-    pub(crate) fn serves(&self, method: Method) -> bool {
-        self.0.contains_key(&method)
-    }
 }
 
 /// Handles everything that arrives on this node's links.
@@ -143,7 +138,7 @@ impl Inbound for Reception {
     }
 
     fn doubted(&self, peer: NodeId) {
-        let shards = self.site.board.shards();
+        let shards = self.site.board.shards().count();
         for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
             // A replica that is not running has no leader to suspect.
             let _ = replica.cast(ReplicaMessage::Doubted(peer));

@@ -22,6 +22,7 @@ pub mod moment;
 pub mod node;
 pub mod query;
 pub mod secrets;
+pub mod services;
 pub mod shards;
 pub mod site;
 pub mod supervision;

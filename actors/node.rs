@@ -198,7 +198,7 @@ fn ingest(site: &Site, gate: &Gate) -> ChildSpec {
         let spec = |address: &Address<_>| {
             let site = site.clone();
             ChildSpec::new(address, site.env.knobs.isolated, move || {
-                let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards()));
+                let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards().count()));
                 let (board, links, env, metrics) =
                     (site.board.clone(), site.links.clone(), site.env.clone(), site.metrics.clone());
                 (Ingester, IngesterArguments { retention, strategy, board, links, env, metrics })

@@ -7,6 +7,7 @@
 //!
 //! `run` performs one backup, `seal` serves the requests of other nodes' backups, and `store` wraps the object store.
 
+pub mod metrics;
 mod run;
 pub mod seal;
 pub mod store;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::backup::metrics::BackupMetrics;
 use crate::moment;
 use crate::site::Site;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own, ROOT};
@@ -191,7 +193,7 @@ impl BackupState {
         let began = site.env.clock.now();
         let draw = u32::try_from(site.env.random.draw() >> 32).expect("the upper half of a u64 fits in a u32");
         let order = Order { id: backup_id(&moment::format(began), draw), cluster, began };
-        let tally = Tally::new(Arc::clone(&self.backups.report), site.board.shards());
+        let tally = Tally::new(Arc::clone(&self.backups.report), site.board.shards().count());
         let (id, counts) = (order.id.clone(), tally.total());
         tracing::info!(%id, %url, "backup started");
         let shown = RunReport { id: id.clone(), url: url.to_string(), counts };
@@ -212,7 +214,7 @@ impl BackupState {
     fn ended(&mut self, outcome: Result<Manifest, RunError>) {
         let Some(Running { order, url, tally, .. }) = self.running.take() else { return };
         let (counts, id) = (tally.total(), order.id.as_str());
-        let metrics = &self.site().metrics;
+        let metrics = self.site().metrics.of::<BackupMetrics>();
         match &outcome {
             Ok(manifest) => {
                 metrics.backup_ended("done", Some(manifest.began / SECOND));
@@ -248,7 +250,7 @@ impl BackupState {
     /// Starts a scheduled backup if this node leads the metadata group and the interval has elapsed since the last one started.
     fn tick(&mut self) {
         let site = self.site().clone();
-        let metadata = site.board.standing(ShardId::METADATA);
+        let metadata = site.board.shards().status(ShardId::METADATA);
         let leads = metadata.is_some_and(|standing| standing.role == Role::Leader);
         let cluster = site.board.cluster().borrow().identity();
         let (Some(schedule), Some(cluster), true) = (&site.config.cluster.backup, cluster, leads) else {
@@ -290,7 +292,7 @@ impl BackupState {
                     self.newest = Newest::Known(newest);
                 }
                 if let Some(began) = newest {
-                    self.site().metrics.backup_found(began / SECOND);
+                    self.site().metrics.of::<BackupMetrics>().backup_found(began / SECOND);
                     self.backups.report.send_modify(|report| {
                         report.last_success = report.last_success.max(Some(began / SECOND));
                     });

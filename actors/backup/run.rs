@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use super::store::{Store, StoreError};
 use super::{kept, seal};
+use crate::backup::metrics::BackupMetrics;
 use crate::env::Lane;
 use crate::links::{CallError, FaultCode, Method};
 use crate::shards::copies::source;
@@ -118,7 +119,7 @@ pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally)
     let making = async {
         let newest = store.newest(order.cluster).await?;
         let known = Known::new(newest.as_ref(), store.segments(site.env.clock.now()).await?);
-        let shards = stream::iter((0..site.board.shards()).map(ShardId));
+        let shards = stream::iter((0..site.board.shards().count()).map(ShardId));
         let shards = shards.map(|shard| back_up(site, store, shard, &known, tally));
         let shards: Vec<ShardEntry> = shards.buffered(limits::BACKUP_SHARDS_AT_ONCE).try_collect().await?;
         let manifest = Manifest {
@@ -142,7 +143,7 @@ pub(super) async fn run(site: &Site, store: &Store, order: Order, tally: &Tally)
 /// partitioned would return stale ones.
 async fn access(site: &Site) -> Result<AccessEntry, RunError> {
     let follows = || {
-        let standing = site.board.standing(ShardId::METADATA);
+        let standing = site.board.shards().status(ShardId::METADATA);
         standing.is_some_and(|standing| standing.leader.is_some() && standing.applied >= standing.committed)
     };
     let deadline = Instant::now() + limits::ACCESS_APPLIED_WITHIN;
@@ -234,7 +235,7 @@ async fn attempt(
     tally: &Tally,
     uploaded: &mut BTreeMap<String, Copied>,
 ) -> Result<ShardEntry, Hitch> {
-    let leader = site.board.leader(shard).ok_or_else(|| Hitch::Again("no leader is known".to_owned()))?;
+    let leader = site.board.shards().leader(shard).ok_or_else(|| Hitch::Again("no leader is known".to_owned()))?;
     let source = Source { site, shard, node: leader };
     let (position, steps) = match source.seal().await? {
         Some(snapshot) => {
@@ -261,7 +262,7 @@ async fn attempt(
                 (copied.entry, true, copied.elsewhere)
             }
         };
-        site.metrics.backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
+        site.metrics.of::<BackupMetrics>().backed_up(if fresh { "uploaded" } else { "reused" }, entry.bytes);
         tally.change(shard, |counts| {
             counts.segments_elsewhere += u64::from(elsewhere);
             let (segments, bytes) = if fresh {

@@ -90,10 +90,10 @@ fn is_in_head(view: &View, end: Offset) -> bool {
 
 /// Requests a seal and waits a bounded time for it to finish.
 async fn seal(site: &Site, shard: ShardId) -> Result<(), Refusal> {
-    let seat = site.board.seat(shard).ok_or_else(|| absent(shard))?;
+    let seat = site.board.shards().watch(shard).ok_or_else(|| absent(shard))?;
     let mut watch = seat.subscribe();
     let sealed = watch.borrow_and_update().standing.sealed;
-    let replica = site.board.replica(shard).ok_or_else(|| absent(shard))?;
+    let replica = site.board.shards().replica(shard).ok_or_else(|| absent(shard))?;
     // The replica ignores this if a seal is in progress. The caller repeats the request until the records are sealed.
     replica.cast(ReplicaMessage::Seal { let_go: false }).map_err(|_| absent(shard))?;
     let node = Some(site.env.node);
@@ -105,7 +105,7 @@ async fn seal(site: &Site, shard: ShardId) -> Result<(), Refusal> {
 }
 
 async fn view(site: &Site, shard: ShardId, linearizable: bool) -> Result<View, Refusal> {
-    let replica = site.board.replica(shard).ok_or_else(|| absent(shard))?;
+    let replica = site.board.shards().replica(shard).ok_or_else(|| absent(shard))?;
     let (reply, view) = oneshot();
     let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
     replica.cast(read).map_err(|_| absent(shard))?;

@@ -109,11 +109,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn tokens_are_checked_only_while_the_last_confirmation_is_within_the_lease() {
         let board = board();
-        let error = || board.identify(&TokenHash([1; 32]), 0).unwrap_err();
+        let error = || board.freshness().identify(&TokenHash([1; 32]), 0).unwrap_err();
         assert_eq!(error(), AccessError::Stale);
         let as_of = Instant::now();
         advance(limits::TOKEN_LEASE - Duration::from_millis(1)).await;
-        board.confirmed(Confirmation { asked: Instant::now(), as_of });
+        board.freshness().record_confirmation(Confirmation { asked: Instant::now(), as_of });
         assert_eq!(error(), AccessError::Unknown);
         advance(Duration::from_millis(1)).await;
         assert_eq!(error(), AccessError::Stale);
@@ -122,13 +122,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn catching_up_requests_a_confirmation_and_ignores_one_requested_earlier() {
         let (board, earlier) = (board(), Instant::now());
-        assert!(!board.take_confirmation_due(), "nothing uses tokens");
+        assert!(!board.freshness().take_confirmation_due(), "nothing uses tokens");
         advance(Duration::from_millis(1)).await;
         let mut catching_up = pin!(board.freshness().catch_up());
         assert!(poll!(&mut catching_up).is_pending());
-        board.confirmed(Confirmation { asked: earlier, as_of: earlier });
-        assert!(poll!(&mut catching_up).is_pending() && board.take_confirmation_due());
-        board.confirmed(Confirmation { asked: Instant::now(), as_of: earlier });
+        board.freshness().record_confirmation(Confirmation { asked: earlier, as_of: earlier });
+        assert!(poll!(&mut catching_up).is_pending() && board.freshness().take_confirmation_due());
+        board.freshness().record_confirmation(Confirmation { asked: Instant::now(), as_of: earlier });
         assert!(poll!(&mut catching_up).is_ready());
     }
 }

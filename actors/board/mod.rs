@@ -183,19 +183,19 @@ mod tests {
     use crate::links::tests::formed;
     use crate::metrics::tests::assert_scraped;
     use crate::supervision::TreeIdentity;
-    use crate::supervision::tests::StoppedClock;
+    use crate::supervision::tests::FixedClock;
 
     pub(super) fn board() -> Board {
         let identity = TreeIdentity { node: NodeId(1), name: "one".to_owned(), boot: millpond::id::Boot(1) };
         let board = Board::new(NodeId(1), 4, &TreeHandle::new(identity, Arc::new(MachineClock), false));
-        board.cluster_is(Arc::new(formed(NodeId(1))));
+        board.cluster().publish(Arc::new(formed(NodeId(1))));
         board
     }
 
     #[tokio::test(start_paused = true)]
     async fn readiness_and_clock_offset_are_exported() {
         let (board, registry) = (board(), Metrics::default());
-        board.register_metrics(&registry, Arc::new(StoppedClock));
+        board.register_metrics(&registry, Arc::new(FixedClock));
         assert_scraped(&registry, &["millpond_ready 0"]);
         for peer in [2, 3] {
             board.record_announcement(NodeId(peer), &Announcement::new(true, 8_000_000_000, (0..4).map(ShardId)));
@@ -208,70 +208,70 @@ mod tests {
         let board = board();
         for (peer, excess, asks) in [(2, 7, true), (3, 9, false)] {
             let pressure = Pressure { excess, asks };
-            board.heard(NodeId(peer), &Announcement { pressure, ..Announcement::new(true, 0, []) });
+            board.record_announcement(NodeId(peer), &Announcement { pressure, ..Announcement::new(true, 0, []) });
         }
-        let of = |nodes: &[u64]| board.pressure_of(nodes.iter().copied().map(NodeId));
+        let of = |nodes: &[u64]| board.peers().max_pressure(nodes.iter().copied().map(NodeId));
         assert_eq!(of(&[1, 2, 3]), Pressure { excess: 9, asks: true });
-        assert!(board.is_asked());
+        assert!(board.peers().any_requests_seal());
         assert_eq!((of(&[1, 2]).excess, of(&[1, 3]).asks, of(&[1])), (7, false, Pressure::default()));
-        board.lost(NodeId(2));
+        board.peer_disconnected(NodeId(2));
         assert_eq!(of(&[1, 2, 3]), Pressure { excess: 9, asks: false });
-        assert!(!board.is_asked());
+        assert!(!board.peers().any_requests_seal());
     }
 
     #[test]
     fn an_announced_leader_is_used_until_it_disconnects() {
         let board = board();
-        board.heard(NodeId(2), &Announcement::new(true, 0, [ShardId(3)]));
-        assert_eq!((board.leader(ShardId(3)), board.leader(ShardId(2))), (Some(NodeId(2)), None));
-        board.heard(NodeId(3), &Announcement::new(false, 0, [ShardId(3)]));
-        assert_eq!(board.leader(ShardId(3)), Some(NodeId(3)));
-        assert!(!board.is_peer_fit(NodeId(3)) && board.is_peer_fit(NodeId(2)));
-        board.lost(NodeId(3));
-        assert_eq!(board.leader(ShardId(3)), None);
+        board.record_announcement(NodeId(2), &Announcement::new(true, 0, [ShardId(3)]));
+        assert_eq!((board.shards().leader(ShardId(3)), board.shards().leader(ShardId(2))), (Some(NodeId(2)), None));
+        board.record_announcement(NodeId(3), &Announcement::new(false, 0, [ShardId(3)]));
+        assert_eq!(board.shards().leader(ShardId(3)), Some(NodeId(3)));
+        assert!(!board.peers().may_lead(NodeId(3)) && board.peers().may_lead(NodeId(2)));
+        board.peer_disconnected(NodeId(3));
+        assert_eq!(board.shards().leader(ShardId(3)), None);
     }
 
     #[test]
     fn announcements_are_used_if_the_local_replica_knows_no_leader() {
         let board = board();
         let shard = ShardId(3);
-        let set_status = |phase, leader| board.stands(Standing { phase, leader, ..Standing::unknown(shard) });
+        let set_status = |phase, leader| board.shards().set_status(Standing { phase, leader, ..Standing::unknown(shard) });
         set_status(Phase::Serving, Some(NodeId(1)));
-        board.heard(NodeId(2), &Announcement::new(true, 0, [shard]));
-        assert_eq!(board.leader(shard), Some(NodeId(1)), "the local replica takes precedence");
+        board.record_announcement(NodeId(2), &Announcement::new(true, 0, [shard]));
+        assert_eq!(board.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
         for phase in [Phase::Down, Phase::Absent, Phase::Recovering, Phase::Serving] {
             set_status(phase, None);
-            assert_eq!(board.leader(shard), Some(NodeId(2)), "{phase:?}");
+            assert_eq!(board.shards().leader(shard), Some(NodeId(2)), "{phase:?}");
         }
-        board.lost(NodeId(2));
-        assert_eq!(board.leader(shard), None);
+        board.peer_disconnected(NodeId(2));
+        assert_eq!(board.shards().leader(shard), None);
         set_status(Phase::Absent, None);
-        assert_eq!(board.leader(shard), None);
+        assert_eq!(board.shards().leader(shard), None);
     }
 
     #[test]
     fn a_redirect_sets_the_leader_unless_an_announcement_or_the_local_replica_disagrees() {
         let board = board();
         let (shard, deposed) = (ShardId(3), NodeId(2));
-        board.heard(deposed, &Announcement::new(true, 0, [shard]));
-        board.points_to(shard, deposed, NodeId(1));
-        assert_eq!(board.leader(shard), Some(deposed), "this node holds no replica");
-        board.points_to(shard, deposed, NodeId(3));
-        assert_eq!(board.leader(shard), Some(NodeId(3)));
-        board.points_to(shard, deposed, NodeId(4));
-        assert_eq!(board.leader(shard), Some(NodeId(3)), "the redirect is outdated");
-        board.heard(NodeId(4), &Announcement::new(true, 0, [shard]));
-        board.heard(NodeId(3), &Announcement::new(true, 0, []));
-        assert_eq!(board.leader(shard), Some(NodeId(4)));
-        board.stands(Standing { phase: Phase::Serving, leader: Some(deposed), ..Standing::unknown(shard) });
-        board.points_to(shard, deposed, NodeId(3));
-        assert_eq!(board.leader(shard), Some(deposed), "the local replica takes precedence");
+        board.record_announcement(deposed, &Announcement::new(true, 0, [shard]));
+        board.shards().set_leader_hint(shard, deposed, NodeId(1));
+        assert_eq!(board.shards().leader(shard), Some(deposed), "this node holds no replica");
+        board.shards().set_leader_hint(shard, deposed, NodeId(3));
+        assert_eq!(board.shards().leader(shard), Some(NodeId(3)));
+        board.shards().set_leader_hint(shard, deposed, NodeId(4));
+        assert_eq!(board.shards().leader(shard), Some(NodeId(3)), "the redirect is outdated");
+        board.record_announcement(NodeId(4), &Announcement::new(true, 0, [shard]));
+        board.record_announcement(NodeId(3), &Announcement::new(true, 0, []));
+        assert_eq!(board.shards().leader(shard), Some(NodeId(4)));
+        board.shards().set_status(Standing { phase: Phase::Serving, leader: Some(deposed), ..Standing::unknown(shard) });
+        board.shards().set_leader_hint(shard, deposed, NodeId(3));
+        assert_eq!(board.shards().leader(shard), Some(deposed), "the local replica takes precedence");
     }
 
     #[test]
     fn only_gaining_or_losing_leadership_notifies_subscribers() {
         let board = board();
-        let set_status = |role| board.stands(Standing { role, ..Standing::unknown(ShardId(2)) });
+        let set_status = |role| board.shards().set_status(Standing { role, ..Standing::unknown(ShardId(2)) });
         let changes = || *board.shards().leadership_changes().borrow();
         set_status(Role::Follower);
         set_status(Role::Candidate);

@@ -140,27 +140,27 @@ mod tests {
         for (index, command) in (1..).zip([form, Command::RaiseLevel { level: Level::ACCESS }, set]) {
             cluster.apply(Index(index), &command.encode()).unwrap();
         }
-        board.cluster_is(Arc::new(cluster));
+        board.cluster().publish(Arc::new(cluster));
         board
     }
 
     #[tokio::test(start_paused = true)]
     async fn usage_on_all_nodes_counts_against_a_limited_tenant_only() {
         let board = board(TenantLimits { rate_bytes: Some(1_000), ..TenantLimits::default() });
-        assert_eq!((board.sends("acme", 3_000), board.sends("other", 1 << 40)), (Ok(()), Ok(())));
+        assert_eq!((board.tenants().admit("acme", 3_000), board.tenants().admit("other", 1 << 40)), (Ok(()), Ok(())));
         let acme = xxh3_64(b"acme");
         let used = |tenant, node, bytes| Used { tenant, node: NodeId(node), boot: Boot(1), bytes };
-        assert_eq!(board.usage(Boot(1)), [used(acme, 1, 3_000)]);
-        board.hears_usage((NodeId(2), Boot(1)), &Vec::new());
-        board.hears_usage((NodeId(3), Boot(1)), &Vec::new());
+        assert_eq!(board.tenants().usage(Boot(1)), [used(acme, 1, 3_000)]);
+        board.tenants().merge_usage((NodeId(2), Boot(1)), &Vec::new());
+        board.tenants().merge_usage((NodeId(3), Boot(1)), &Vec::new());
         // Node 2 also reports the usage of node 3, and echoes this node's own.
         board
-            .hears_usage((NodeId(2), Boot(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
-        assert_eq!(board.usage(Boot(1)).len(), 3);
-        let wait = board.may_send("acme").unwrap_err();
+            .tenants().merge_usage((NodeId(2), Boot(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
+        assert_eq!(board.tenants().usage(Boot(1)).len(), 3);
+        let wait = board.tenants().check_rate("acme").unwrap_err();
         assert!((1_000..=1_001).contains(&wait.as_millis()), "{wait:?}");
         tokio::time::advance(wait).await;
-        assert_eq!(board.may_send("acme"), Ok(()));
-        assert!(board.sends("acme", 500).is_err());
+        assert_eq!(board.tenants().check_rate("acme"), Ok(()));
+        assert!(board.tenants().admit("acme", 500).is_err());
     }
 }

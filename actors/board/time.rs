@@ -128,45 +128,45 @@ mod tests {
     #[test]
     fn time_has_no_upper_bound_without_a_connected_majority() {
         let board = board();
-        assert_eq!(board.shared_time(DAY), SharedTime { earliest: DAY, latest: DAY });
+        assert_eq!(board.time().bounds(DAY), SharedTime { earliest: DAY, latest: DAY });
         let two = watch::Sender::new(Arc::clone(&board.cluster().borrow()));
         agree(&two, &admit(NodeId(2), "two"));
-        board.cluster_is(Arc::clone(&two.borrow()));
-        assert_eq!(board.shared_time(DAY), SharedTime { earliest: DAY, latest: i64::MAX });
-        board.heard(NodeId(2), &Announcement::new(true, DAY, []));
-        assert!(board.shared_time(DAY).latest < 2 * DAY);
+        board.cluster().publish(Arc::clone(&two.borrow()));
+        assert_eq!(board.time().bounds(DAY), SharedTime { earliest: DAY, latest: i64::MAX });
+        board.record_announcement(NodeId(2), &Announcement::new(true, DAY, []));
+        assert!(board.time().bounds(DAY).latest < 2 * DAY);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_clock_that_jumps_is_clamped_to_a_minute_past_the_median() {
         let board = board();
-        assert_eq!(board.sober(5 * DAY), 5 * DAY, "a single node follows its own clock");
+        assert_eq!(board.time().clamped_now(5 * DAY), 5 * DAY, "a single node follows its own clock");
         for peer in [2, 3] {
-            board.heard(NodeId(peer), &Announcement::new(true, DAY, []));
+            board.record_announcement(NodeId(peer), &Announcement::new(true, DAY, []));
         }
-        assert_eq!(board.sober(DAY + MINUTE / 2), DAY + MINUTE / 2);
-        assert_eq!(board.sober(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
+        assert_eq!(board.time().clamped_now(DAY + MINUTE / 2), DAY + MINUTE / 2);
+        assert_eq!(board.time().clamped_now(3 * DAY), DAY + MINUTE, "its own clock jumped by two days");
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(board.sober(3 * DAY), DAY + 2 * MINUTE, "the peers' clocks advance");
-        board.heard(NodeId(2), &Announcement::new(true, 9 * DAY, []));
-        board.heard(NodeId(3), &Announcement::new(true, DAY, []));
-        assert_eq!(board.sober(DAY), DAY, "a peer's clock jumped");
+        assert_eq!(board.time().clamped_now(3 * DAY), DAY + 2 * MINUTE, "the peers' clocks advance");
+        board.record_announcement(NodeId(2), &Announcement::new(true, 9 * DAY, []));
+        board.record_announcement(NodeId(3), &Announcement::new(true, DAY, []));
+        assert_eq!(board.time().clamped_now(DAY), DAY, "a peer's clock jumped");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_majority_of_clocks_decides_the_time_and_a_tie_gives_a_range() {
         let board = board();
         let time = |now| {
-            let SharedTime { earliest, latest } = board.shared_time(now);
+            let SharedTime { earliest, latest } = board.time().bounds(now);
             [earliest, latest]
         };
         assert_eq!(time(DAY), [DAY, DAY], "a single node follows its own clock");
-        board.heard(NodeId(2), &Announcement::new(true, 2 * DAY, []));
+        board.record_announcement(NodeId(2), &Announcement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [DAY, 2 * DAY]);
-        assert_eq!(board.clocks_ahead(DAY), [(NodeId(1), 0), (NodeId(2), 0)].into(), "either may be right");
-        board.heard(NodeId(3), &Announcement::new(true, 2 * DAY, []));
+        assert_eq!(board.time().clock_offsets(DAY), [(NodeId(1), 0), (NodeId(2), 0)].into(), "either may be right");
+        board.record_announcement(NodeId(3), &Announcement::new(true, 2 * DAY, []));
         assert_eq!(time(DAY), [2 * DAY, 2 * DAY]);
-        assert_eq!(board.clocks_ahead(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);
+        assert_eq!(board.time().clock_offsets(DAY)[&NodeId(1)] / MINUTE, -DAY / MINUTE);
     }
 
     #[tokio::test(start_paused = true)]
@@ -175,14 +175,14 @@ mod tests {
         let cluster = watch::Sender::new(Arc::clone(&board.cluster().borrow()));
         for (peer, name) in [(2, "two"), (3, "three")] {
             agree(&cluster, &admit(NodeId(peer), name));
-            board.heard(NodeId(peer), &Announcement::new(true, DAY, []));
-            board.lost(NodeId(peer));
+            board.record_announcement(NodeId(peer), &Announcement::new(true, DAY, []));
+            board.peer_disconnected(NodeId(peer));
         }
-        board.cluster_is(Arc::clone(&cluster.borrow()));
+        board.cluster().publish(Arc::clone(&cluster.borrow()));
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(board.sober(3 * DAY), DAY + 2 * MINUTE);
-        assert_eq!(board.shared_time(3 * DAY), SharedTime { earliest: DAY + MINUTE, latest: i64::MAX });
-        board.heard(NodeId(2), &Announcement::new(true, 3 * DAY, []));
-        assert_eq!(board.sober(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
+        assert_eq!(board.time().clamped_now(3 * DAY), DAY + 2 * MINUTE);
+        assert_eq!(board.time().bounds(3 * DAY), SharedTime { earliest: DAY + MINUTE, latest: i64::MAX });
+        board.record_announcement(NodeId(2), &Announcement::new(true, 3 * DAY, []));
+        assert_eq!(board.time().clamped_now(3 * DAY), 3 * DAY, "a connected majority overrides old readings");
     }
 }

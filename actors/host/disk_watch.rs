@@ -89,14 +89,14 @@ impl Actor for DiskWatch {
 impl DiskWatchState {
     fn seen(&self, myself: &Own<DiskWatchMessage>, free_bytes: u64, total_bytes: u64) {
         let DiskWatchArguments { limits, board, .. } = &self.arguments;
-        let before = board.fill().mark;
+        let before = board.disk().usage().mark;
         let mut fill = Fill { free_bytes, total_bytes, mark: before };
         fill.mark = reached(&fill, limits);
         myself.detail("used", format_args!("{} %", fill.used_percent()));
         if fill.mark != before {
             tell(before, &fill);
         }
-        board.fill_is(fill);
+        board.disk().set_usage(fill);
     }
 }
 

@@ -23,7 +23,7 @@ use crate::ingest::prepare::{Rules, prepare};
 use crate::links::{Links, Method};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
-use crate::metrics::Metrics;
+use crate::ingest::metrics::IngestMetrics;
 use crate::supervision::{Actor, ActorError, Own};
 
 pub enum IngesterMessage {
@@ -48,7 +48,7 @@ pub struct IngesterArguments {
     pub board: Board,
     pub links: Links,
     pub env: Env,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<IngestMetrics>,
 }
 
 pub struct IngesterState {
@@ -62,11 +62,11 @@ pub struct IngesterState {
 
 impl Surroundings for Board {
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        Self::leader(self, shard)
+        self.shards().leader(shard)
     }
 
     fn all_store_in_part(&self) -> bool {
-        self.level() >= Level::PARTS
+        self.cluster().version() >= Level::PARTS
     }
 
     fn is_formed(&self) -> bool {
@@ -74,7 +74,7 @@ impl Surroundings for Board {
     }
 
     fn hears_majority(&self) -> bool {
-        2 * self.levels().len() > self.cluster().borrow().members().len()
+        2 * self.peers().supported_versions().len() > self.cluster().borrow().members().len()
     }
 }
 
@@ -114,17 +114,17 @@ impl IngesterState {
         let request = self.dispatch.open(Instant::now(), submission.may_be_stored_in_part());
         self.replies.insert(request, reply);
         let (env, address) = (self.arguments.env.clone(), self.myself.clone());
-        let (strategy, shards) = (self.arguments.strategy, self.arguments.board.shards());
+        let (strategy, shards) = (self.arguments.strategy, self.arguments.board.shards().count());
         let tenant = match &submission.content {
             Content::Sent { tenant, .. } => Some(Arc::clone(tenant)),
             Content::Restored { .. } => None,
         };
-        let bounds = tenant.as_ref().map(|tenant| self.arguments.board.limits_of(tenant)).unwrap_or_default();
+        let bounds = tenant.as_ref().map(|tenant| self.arguments.board.tenants().limits(tenant)).unwrap_or_default();
         let streams_max = bounds.streams.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let rules = Rules { shards, strategy, part_bytes_max: env.knobs.part_bytes_max, streams_max };
         let (now, draw) = (env.clock.now(), env.random.draw());
         // Use the time agreed with the peers, so that a wrong local clock neither rejects nor timestamps records.
-        let mut time = self.arguments.board.shared_time(now);
+        let mut time = self.arguments.board.time().bounds(now);
         if millpond::mutant!(OwnClockTrusted) {
             time = SharedTime { earliest: now, latest: now };
         }
@@ -138,7 +138,7 @@ impl IngesterState {
             let prepared = prepare(submission, &acceptance, &rules, draw)?;
             // A request that stores nothing does not count against the tenant's rate limit.
             let bytes = if prepared.parts.is_empty() { 0 } else { prepared.raw_bytes as u64 };
-            match tenant.map_or(Ok(()), |tenant| board.sends(&tenant, bytes)) {
+            match tenant.map_or(Ok(()), |tenant| board.tenants().admit(&tenant, bytes)) {
                 Ok(()) => Ok(prepared),
                 Err(wait) => Err(ProtocolError::TooFast { seconds: wait.as_secs() + 1 }),
             }
@@ -182,7 +182,7 @@ impl IngesterState {
             let reply = AppendReply::new(move |outcome| {
                 drop(address.cast(IngesterMessage::Happened(Event::Landed { flight, outcome })))
             });
-            if let Some(replica) = self.arguments.board.replica(shard) {
+            if let Some(replica) = self.arguments.board.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Append { payload, reply });
             }
             return;
@@ -205,7 +205,7 @@ impl IngesterState {
         if let AppendOutcome::NotLeader(Some(leader)) = outcome
             && let Some((shard, asked)) = self.dispatch.whereabouts(flight)
         {
-            self.arguments.board.points_to(shard, asked, leader);
+            self.arguments.board.shards().set_leader_hint(shard, asked, leader);
         }
         self.advance(Event::Landed { flight, outcome });
     }

@@ -3,6 +3,7 @@
 //! The `ingest` supervisor runs the ingesters. Mailboxes are unbounded, so a request's memory is reserved from the node's request pool
 //! until a majority has stored the request.
 
+pub mod metrics;
 mod backlog;
 mod dispatch;
 pub mod ingester;
@@ -248,7 +249,7 @@ impl Gate {
 
     /// Checks that there is enough disk space to accept records.
     pub fn takes_records(&self) -> Result<(), &'static str> {
-        self.board.takes_ingest()
+        self.board.disk().check_space()
     }
 
     /// Returns an empty reservation, for a streamed body whose memory is reserved as it arrives.
@@ -263,7 +264,7 @@ impl Gate {
 
     /// Returns how long the tenant must wait, if it has exceeded its rate limit.
     pub fn waits(&self, tenant: &str) -> Option<Duration> {
-        self.board.may_send(tenant).err()
+        self.board.tenants().check_rate(tenant).err()
     }
 
     /// Submits a request to an ingester and waits for the result. Small requests all go to the first ingester so that they can share Raft

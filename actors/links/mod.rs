@@ -4,6 +4,7 @@
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
+pub mod metrics;
 mod known;
 mod peer_link;
 mod supervisor;

@@ -31,6 +31,11 @@ pub(crate) fn admit(node: NodeId, address: &str) -> Command {
     Command::AddNode { node, store: StoreId(node.0.into()), address: address.to_owned(), zone: String::new() }
 }
 
+/// Returns the answer to a call that came over no link. Its response is discarded.
+pub(crate) fn detached_answer(tree: &TreeHandle) -> Answer {
+    Answer::new(tree.seat("peer-link-detached", None), Life::default(), 0)
+}
+
 /// Applies a membership command and publishes the new cluster state.
 pub(crate) fn agree(board: &watch::Sender<Arc<Cluster>>, command: &Command) {
     board.send_modify(|cluster| {
@@ -144,24 +149,7 @@ impl Inbound for Node {
     }
 
     fn call(&self, _: NodeId, method: Method, body: Bytes, answer: Answer) {
-        match method {
-            Method::Append => answer.send(Ok(body)),
-            Method::Records => answer.send(Err(Fault::application(Bytes::from_static(b"not now")))),
-            Method::Scan
-            | Method::Manifest
-            | Method::Chunk
-            | Method::Govern
-            | Method::Report
-            | Method::Plan
-            | Method::Transfer
-            | Method::Seal
-            | Method::Leave
-            | Method::Tree
-            | Method::Live
-            | Method::Crash
-            | Method::Block
-            | Method::Copies => drop(answer),
-        }
+if method == Method::Append { answer.send(Ok(body)); } else if method == Method::Records { answer.send(Err(Fault::application(Bytes::from_static(b"not now")))); }
     }
 
     fn hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {

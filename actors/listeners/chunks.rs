@@ -53,7 +53,7 @@ impl Spooling {
         let (bytes, file) = (inbox.take(length), Arc::clone(&self.file));
         self.hash.update(&bytes);
         relay.intake.spool.run(move || file.write_at(offset, &[&bytes]).map_err(unavailable)).await?;
-        relay.intake.metrics.ingest.spooled(length as u64);
+        relay.intake.metrics.spooled(length as u64);
         Ok(self.outline.is_whole())
     }
 

@@ -36,7 +36,7 @@ impl Waiting {
         {
             return self.messages.entry(from).or_default().push(message);
         }
-        relay.intake.metrics.ingest.refused(relay.protocol(), "datagram_dropped", 1);
+        relay.intake.metrics.refused(relay.protocol(), "datagram_dropped", 1);
         relay.complain(&"datagrams arrive faster than they can be stored: use TCP");
     }
 
@@ -80,7 +80,7 @@ pub(super) async fn serve(relay: &Relay, socket: &UdpSocket, closing: impl Futur
             waiting.add(relay, from.ip(), message);
         }
         if let lost @ 1.. = chunks.lost() {
-            relay.intake.metrics.ingest.refused(relay.protocol(), "chunks_missing", lost);
+            relay.intake.metrics.refused(relay.protocol(), "chunks_missing", lost);
             relay.complain(&"chunks of a GELF message did not arrive in time: use TCP");
         }
     }

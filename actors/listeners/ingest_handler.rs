@@ -10,7 +10,7 @@ use super::error::{RequestError, status_of};
 use super::spool::Spool;
 use crate::env::Random;
 use crate::ingest::{Content, Gate, Landing, Verdict};
-use crate::metrics::Metrics;
+use crate::ingest::metrics::IngestMetrics;
 use crate::site::Site;
 use crate::site::memory::Charge;
 
@@ -24,7 +24,7 @@ pub(super) type IngestResultRef<'l> = Result<&'l Landing, &'l RequestError>;
 #[derive(Clone, Debug)]
 pub struct IngestHandler {
     pub gate: Gate,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<IngestMetrics>,
     /// Generates idempotency keys for batches that have none.
     pub random: Arc<dyn Random>,
     pub spool: Spool,
@@ -34,7 +34,7 @@ pub struct IngestHandler {
 
 impl IngestHandler {
     pub fn new(gate: Gate, site: &Site) -> Self {
-        let (metrics, random) = (Arc::clone(&site.metrics), Arc::clone(&site.env.random));
+        let (metrics, random) = (site.metrics.of(), Arc::clone(&site.env.random));
         Self { gate, metrics, random, spool: Spool::new(site.env.clone()), site: Arc::new(site.clone()) }
     }
 
@@ -57,7 +57,7 @@ impl IngestHandler {
         let Some(landing) = landing else { return self.metrics.ingested(protocol, status.as_u16(), 0, 0) };
         let stored = if matches!(landing.verdict, Verdict::Stored) { landing.accepted as u64 } else { 0 };
         self.metrics.ingested(protocol, status.as_u16(), stored, landing.raw_bytes as u64);
-        let metrics = &self.metrics.ingest;
+        let metrics = &self.metrics;
         metrics.refused(protocol, TOO_MANY_STREAMS, landing.beyond.records as u64);
         for (reason, records) in &landing.refusals.counts {
             metrics.refused(protocol, reason.metric(), *records as u64);

@@ -1,5 +1,6 @@
 //! Client listeners: HTTP, and extra ports for stream and datagram protocols.
 
+pub mod metrics;
 mod chunks;
 mod datagrams;
 pub mod error;

@@ -96,7 +96,7 @@ impl Relay {
             _ if refused.may_pass() => "unavailable",
             _ => "malformed",
         };
-        self.intake.metrics.ingest.refused(self.protocol(), reason, messages as u64);
+        self.intake.metrics.refused(self.protocol(), reason, messages as u64);
         self.complain(&refused.why);
         refused
     }

@@ -89,8 +89,8 @@ impl Looked {
         self.cursor = Cursor { boot: site.env.boot, version, event: site.tree.history().newest() };
         self.at = Some(now);
         site.tree.rows(now, |name, row| self.actors.put(version, name, row));
-        for shard in site.board.groups() {
-            if let Some(row) = site.board.seat(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing)) {
+        for shard in site.board.shards().groups() {
+            if let Some(row) = site.board.shards().watch(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing)) {
                 self.replicas.put(version, &shard.to_string(), &row);
             }
         }

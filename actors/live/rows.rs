@@ -27,7 +27,7 @@ impl<'s> Status<'s> {
             version: &site.build.version,
             now_ms: site.env.clock.now() / 1_000_000,
             fault_injection: site.config.node.fault_injection,
-            disk: site.board.fill(),
+            disk: site.board.disk().usage(),
             copies: site.transfers.copies().reports(),
         }
     }

@@ -27,15 +27,15 @@ impl Confirmer {
         if self.0.as_ref().is_some_and(|attempt| !attempt.is_finished()) {
             return;
         }
-        let Some(leader) = site.board.leader(ShardId::METADATA) else { return };
-        if !site.board.take_confirmation_due() {
+        let Some(leader) = site.board.shards().leader(ShardId::METADATA) else { return };
+        if !site.board.freshness().take_confirmation_due() {
             return;
         }
         let site = site.clone();
         self.0 = Some(tokio::spawn(async move {
             // After a failure the confirmation is still due, so a later tick retries.
             if let Ok(Some(confirmation)) = timeout(limits::STATE_CONFIRM_DEADLINE, confirm(&site, leader)).await {
-                site.board.confirmed(confirmation);
+                site.board.freshness().record_confirmation(confirmation);
             }
         }));
     }
@@ -52,7 +52,7 @@ async fn confirm(site: &Site, leader: NodeId) -> Option<Confirmation> {
     if leader == site.env.node {
         let (reply, read) = oneshot::channel();
         let message = ReplicaMessage::Read { linearizable: true, reply: reply.into() };
-        site.board.replica(ShardId::METADATA)?.cast(message).ok()?;
+        site.board.shards().replica(ShardId::METADATA)?.cast(message).ok()?;
         // The metadata group holds no records, but its replica returns `NoRecords` only after a majority has confirmed the read.
         let confirmed = matches!(read.await, Ok(Err(ReadRefusal::NoRecords)));
         return confirmed.then_some(Confirmation { asked, as_of: asked });

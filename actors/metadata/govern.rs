@@ -87,7 +87,7 @@ enum Attempt {
 }
 
 async fn attempt(site: &Site, payload: &Bytes, deadline: Instant) -> Attempt {
-    let Some(leader) = site.board.leader(ShardId::METADATA) else { return Attempt::Again(GovernError::NoLeader) };
+    let Some(leader) = site.board.shards().leader(ShardId::METADATA) else { return Attempt::Again(GovernError::NoLeader) };
     if leader == site.env.node {
         return told(propose(site, payload.clone(), deadline).await);
     }
@@ -102,7 +102,7 @@ async fn attempt(site: &Site, payload: &Bytes, deadline: Instant) -> Attempt {
 async fn propose(site: &Site, payload: Bytes, deadline: Instant) -> AppendOutcome {
     let (reply, answer) = oneshot::channel();
     let reply = AppendReply::caller(reply);
-    if let Some(replica) = site.board.replica(ShardId::METADATA) {
+    if let Some(replica) = site.board.shards().replica(ShardId::METADATA) {
         // If the message is dropped, the reply's destructor sends the outcome.
         let _ = replica.cast(ReplicaMessage::Append { payload, reply });
     }
@@ -149,7 +149,7 @@ pub fn serve(site: &Site, body: Bytes, answer: Answer) {
     }
     // If no replica runs here, dropping the reply reports an unknown outcome.
     let reply = AppendReply::peer(answer);
-    if let Some(replica) = site.board.replica(ShardId::METADATA) {
+    if let Some(replica) = site.board.shards().replica(ShardId::METADATA) {
         let _ = replica.cast(ReplicaMessage::Append { payload: body, reply });
     }
 }

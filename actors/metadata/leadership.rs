@@ -64,7 +64,7 @@ pub async fn hand_over(site: &Site, shard: ShardId, to: NodeId) -> Result<(), Ha
     if !held {
         return Err(HandOverError::NotHeld { node: to, shard });
     }
-    let leader = site.board.leader(shard).ok_or(HandOverError::NoLeader { shard })?;
+    let leader = site.board.shards().leader(shard).ok_or(HandOverError::NoLeader { shard })?;
     if leader == to {
         return Ok(());
     }
@@ -92,9 +92,9 @@ pub fn serve(site: &Site, body: &Bytes, answer: Answer) {
 
 fn hand_over_here(site: &Site, shard: ShardId, to: NodeId) -> Result<(), HandOverError> {
     let node = site.env.node;
-    let standing = site.board.standing(shard).ok_or(HandOverError::NotLeader { node, shard })?;
-    check(&standing, node, to, site.board.is_peer_fit(to))?;
-    let replica = site.board.replica(shard).ok_or(HandOverError::NotLeader { node, shard })?;
+    let standing = site.board.shards().status(shard).ok_or(HandOverError::NotLeader { node, shard })?;
+    check(&standing, node, to, site.board.peers().may_lead(to))?;
+    let replica = site.board.shards().replica(shard).ok_or(HandOverError::NotLeader { node, shard })?;
     replica.cast(ReplicaMessage::Transfer(to)).map_err(|_| HandOverError::NotLeader { node, shard })
 }
 

@@ -381,13 +381,13 @@ impl MetadataState {
         }
         let Phase::Formed(Belonging { formed, .. }) = &self.phase else { return };
         let board = &self.arguments.site.board;
-        let leads = board.standing(ShardId::METADATA).is_some_and(|standing| standing.role == Role::Leader);
-        let Some(replica) = board.replica(ShardId::METADATA).filter(|_| leads) else { return };
+        let leads = board.shards().status(ShardId::METADATA).is_some_and(|standing| standing.role == Role::Leader);
+        let Some(replica) = board.shards().replica(ShardId::METADATA).filter(|_| leads) else { return };
         let cluster = board.cluster().borrow().clone();
         let mut commands = Vec::new();
         if cluster.identity().is_none() {
             // All founding nodes were connected a moment ago. One that has died since must not block the others.
-            let first = Cluster::first_level(formed, &board.levels());
+            let first = Cluster::first_level(formed, &board.peers().supported_versions());
             if first.is_none() && self.unheard < limits::FOUNDERS_HEARD_TICKS {
                 self.unheard += 1;
                 return;

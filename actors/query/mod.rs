@@ -3,6 +3,7 @@
 //! The `query` supervisor runs the queriers, and queries are distributed among them round-robin. `reader` reads one local or remote shard,
 //! `peer` serves reads for other nodes, and `tails` implements live tailing. `turns` schedules the CPU time and memory of all of them.
 
+pub mod metrics;
 mod peer;
 mod places;
 mod querier;
@@ -88,7 +89,7 @@ impl Scope {
     /// Returns the lowest value of a limit among the scope's tenants, or `None` if none of them sets it.
     fn bound(&self, site: &Site, of: impl Fn(&TenantLimits) -> Option<u64>) -> Option<usize> {
         let tenants = self.tenant.as_deref().into_iter().flat_map(|tenants| tenants.split('|'));
-        let bounds = tenants.filter_map(|tenant| of(&site.board.limits_of(tenant)));
+        let bounds = tenants.filter_map(|tenant| of(&site.board.tenants().limits(tenant)));
         bounds.min().map(|least| usize::try_from(least).unwrap_or(usize::MAX))
     }
 

@@ -142,7 +142,7 @@ impl QuerierState {
         let gather = self.readers.gather(question.query.clone(), &question.scope).explaining(question.explain);
         let requests: Vec<Arc<ShardRequest>> = gather.requests().into_iter().map(Arc::new).collect();
         let mut waiting = VecDeque::new();
-        for shard in (0..self.readers.site().board.shards()).map(ShardId) {
+        for shard in (0..self.readers.site().board.shards().count()).map(ShardId) {
             let errand =
                 |(number, request): (usize, &Arc<ShardRequest>)| Errand { shard, number, request: request.clone() };
             waiting.extend(requests.iter().enumerate().map(errand));

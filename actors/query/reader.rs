@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Scope;
 use super::peer::{Leaving, PeerRequest, PeerSource, Ticket};
 use super::turns::{Cost, Held, Turn, Turns};
+use crate::query::metrics::QueryMetrics;
 use crate::board::{LEADER_POLL, Phase};
 use crate::env::Lane;
 use crate::links::{CallError, FaultCode, Method};
@@ -118,7 +119,7 @@ impl Drop for Stop {
 impl Readers {
     /// Creates readers that share `workers` worker slots.
     pub(super) fn new(site: Site, workers: usize) -> Self {
-        let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards()));
+        let retention = Arc::new(site.config.cluster.retention.policy(site.board.shards().count()));
         let turns = Turns::new(&site, workers);
         Self { site, retention, turns, calls: Arc::default() }
     }
@@ -137,7 +138,7 @@ impl Readers {
     /// Retention uses this node's clock, clamped to the clocks of its peers. Shard time is unsuitable, because it does not advance on an
     /// idle shard and differs between the shards of one query.
     pub(super) fn hidden(&self, scope: &Scope) -> Vec<Hidden> {
-        let now = self.site.board.sober(self.site.env.clock.now());
+        let now = self.site.board.time().clamped_now(self.site.env.clock.now());
         let cluster = self.site.board.cluster().borrow().clone();
         let asked =
             |name: &str| scope.tenant.as_ref().is_none_or(|tenants| tenants.split('|').any(|asked| asked == name));
@@ -188,7 +189,7 @@ impl Reader {
         let mut trouble: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            let leader = self.site.board.leader(shard);
+            let leader = self.site.board.shards().leader(shard);
             let refusal = match leader {
                 None => Refusal::NotNow("no leader is known".to_owned()),
                 Some(leader) => match self.attempt(shard, leader, request, past, deadline).await {
@@ -234,7 +235,7 @@ impl Reader {
 
     /// Completes when a different node is known to lead the shard.
     async fn deposed(&self, shard: ShardId, leader: NodeId) {
-        let Some(seat) = self.site.board.seat(shard) else { return };
+        let Some(seat) = self.site.board.shards().watch(shard) else { return };
         let moved = |standing: &crate::board::Standing| standing.leader.is_some_and(|now| now != leader);
         // The sender outlives all subscribers, so this cannot fail.
         let _ = seat.subscribe().wait_for(|seat| moved(&seat.standing)).await;
@@ -260,7 +261,7 @@ impl Reader {
 
     /// Waits until the local replica has applied past offset `past`, is not the leader, or `TAIL_WAIT` has elapsed.
     async fn wait_past(&self, shard: ShardId, past: u64) {
-        let Some(seat) = self.site.board.seat(shard) else { return };
+        let Some(seat) = self.site.board.shards().watch(shard) else { return };
         let mut seat = seat.subscribe();
         let node = self.site.env.node;
         let ready = seat.wait_for(|seat| seat.standing.next_offset.0 > past || seat.standing.leader != Some(node));
@@ -275,7 +276,7 @@ impl Reader {
         shard: ShardId,
         request: &Arc<ShardRequest>,
     ) -> Result<ShardAnswer, QueryError> {
-        if self.site.board.leader(shard) == Some(self.site.env.node) {
+        if self.site.board.shards().leader(shard) == Some(self.site.env.node) {
             match self.read_as_leader(shard, request, None).await {
                 Err(Refusal::NotNow(_)) => {}
                 read => return read.map_err(|refusal| refusal.error(shard)),
@@ -320,7 +321,7 @@ impl Reader {
     async fn view(&self, shard: ShardId, linearizable: bool) -> Result<(View, Made), Refusal> {
         let began = Instant::now();
         let not_now = |why: &str| Refusal::NotNow(why.to_owned());
-        let replica = self.site.board.replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
+        let replica = self.site.board.shards().replica(shard).ok_or_else(|| not_now("the shard does not exist"))?;
         let (reply, view) = oneshot();
         let read = ReplicaMessage::Read { linearizable, reply: reply.into() };
         replica.cast(read).map_err(|_| not_now("the contacted node is not running a replica of it"))?;
@@ -345,7 +346,7 @@ impl Reader {
     ) -> Result<Option<ShardAnswer>, Refusal> {
         let (shard, end) = (view.shard, view.end.0);
         let stop = Stop(Arc::default());
-        let running = Arc::new(self.site.metrics.scan_runs());
+        let running = Arc::new(self.site.metrics.of::<QueryMetrics>().track_scan());
         let failed = |error| {
             self.suspect(shard, &error);
             Refusal::Failed { error, end }
@@ -482,7 +483,7 @@ impl Reader {
 
     /// Returns true if the local replica is serving and has a leader, so that it keeps up with its Raft group.
     pub(super) fn follows(&self, shard: ShardId) -> bool {
-        let standing = self.site.board.standing(shard);
+        let standing = self.site.board.shards().status(shard);
         standing.is_some_and(|standing| standing.phase == Phase::Serving && standing.leader.is_some())
     }
 }

@@ -123,7 +123,7 @@ async fn history(
     let mut held = reader.cost().hold(0);
     let request = Arc::new(gather.requests().remove(0));
     let mut cursors = BTreeMap::new();
-    let mut shards = (0..reader.site().board.shards()).map(ShardId);
+    let mut shards = (0..reader.site().board.shards().count()).map(ShardId);
     let mut parts = JoinSet::new();
     // Read each shard in its own task. Otherwise a read that is not polled while the loop below awaits a follow-up request could hold the
     // time slice that the others are waiting for.
@@ -199,12 +199,12 @@ impl Follower {
         let deadline = Instant::now() + limits::QUERY_DEADLINE;
         let asked = Instant::now();
         let part = if self.reader.follows(self.shard) {
-            let led_by = self.reader.site().board.leader(self.shard);
+            let led_by = self.reader.site().board.shards().leader(self.shard);
             if !self.applied_more().await {
                 return Ok(None);
             }
             self.reader.cost().rested(asked.elapsed());
-            let standing = self.reader.site().board.standing(self.shard);
+            let standing = self.reader.site().board.shards().status(self.shard);
             if let Some(standing) = standing.filter(|now| millpond::mutant!(TailSkips) && now.leader != led_by) {
                 self.cursor = standing.next_offset.0;
                 return Ok(None);
@@ -226,7 +226,7 @@ impl Follower {
 
     /// Waits up to `TAIL_WAIT` for the local replica to apply past the cursor. Returns false on timeout.
     async fn applied_more(&self) -> bool {
-        let Some(seat) = self.reader.site().board.seat(self.shard) else { return false };
+        let Some(seat) = self.reader.site().board.shards().watch(self.shard) else { return false };
         let mut seat = seat.subscribe();
         let more = seat.wait_for(|seat| seat.standing.next_offset.0 > self.cursor);
         timeout(limits::TAIL_WAIT, more).await.is_ok_and(|seen| seen.is_ok())

@@ -29,7 +29,6 @@ use crate::env::{Env, Inline};
 use crate::host::system::{MachineClock, MachineEnd, MachineRandom, NoPeers};
 use crate::links::Links;
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::metrics::{Metrics, Standing as Gauges};
 use crate::site::folder::Folders;
 use crate::site::memory::Accounts;
 use crate::site::transfers::Transfers;
@@ -69,7 +68,7 @@ impl Actor for Stand {
         let shard = held.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, end) = (shard.first_offset(), shard.next_offset());
         let view = View { shard: *id, first, end, head: shard.view(), segments: Vec::new() };
-        let leads = site.board.leader(*id) == Some(NODE);
+        let leads = site.board.shards().leader(*id) == Some(NODE);
         let _ = reply.send(if leads || !linearizable { Ok(view) } else { Err(ReadRefusal::NotLeader(None)) });
         Ok(())
     }
@@ -108,7 +107,7 @@ impl World {
             log: tree.seat("log-writer", Some(crate::supervision::ROOT)),
             links: Links::new(NODE, &tree, &[], 0),
             memory: Accounts::default(),
-            metrics: Arc::new(Metrics::new("", tree.clone(), Gauges::default)),
+            metrics: Arc::default(),
             transfers: Transfers::new(Boot(1)),
             merging: Arc::new(Semaphore::new(1)),
             tree,
@@ -118,7 +117,7 @@ impl World {
             (0..shards).map(|id| Arc::new(Mutex::new(Shard::new(ShardId(id), ShardOptions::default())))).collect();
         let mut specs = vec![gate.supervisor(&site)];
         for (id, shard) in (0..).map(ShardId).zip(&held) {
-            let (address, site, shard) = (site.board.replica(id).unwrap(), site.clone(), shard.clone());
+            let (address, site, shard) = (site.board.shards().replica(id).unwrap(), site.clone(), shard.clone());
             specs.push(ChildSpec::new(&address, Restart::ISOLATED, move || (Stand, (id, site.clone(), shard.clone()))));
         }
         let root = spawn_root(&site.tree.seat(crate::supervision::ROOT, None), SupervisorActor, specs).await.unwrap();
@@ -128,7 +127,7 @@ impl World {
     }
 
     fn lead(&self, shard: u32, leader: Option<NodeId>) {
-        self.site.board.seat(ShardId(shard)).unwrap().send_modify(|seat| {
+        self.site.board.shards().watch(ShardId(shard)).unwrap().send_modify(|seat| {
             (seat.standing.leader, seat.standing.phase) = (leader, Phase::Serving);
             seat.standing.role = if leader == Some(NODE) { Role::Leader } else { Role::Follower };
         });
@@ -153,7 +152,7 @@ impl World {
         held.apply(Index(self.entries), Term(1), &Command::encode_batch(&[sub])).unwrap();
         let end = held.next_offset();
         drop(held);
-        let seat = self.site.board.seat(ShardId(shard)).unwrap();
+        let seat = self.site.board.shards().watch(ShardId(shard)).unwrap();
         seat.send_modify(|seat| seat.standing.next_offset = end);
     }
 
@@ -236,7 +235,7 @@ async fn a_query_waits_briefly_for_a_new_leader() {
     let board = world.site.board.clone();
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(900)).await;
-        board.seat(ShardId(0)).unwrap().send_modify(|seat| seat.standing.leader = Some(NODE));
+        board.shards().watch(ShardId(0)).unwrap().send_modify(|seat| seat.standing.leader = Some(NODE));
     });
     let answer = world.ask("{app=\"x\"}", false).await.unwrap();
     assert_eq!(answer["data"]["result"][0]["values"][0][1], "late");

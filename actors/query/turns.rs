@@ -18,7 +18,8 @@ use tokio::sync::oneshot::Sender;
 use tokio::time::{Instant, timeout};
 
 use super::reader::micros;
-use crate::metrics::Running;
+use crate::metrics::GaugeGuard;
+use crate::query::metrics::QueryMetrics;
 use crate::site::Site;
 use crate::site::memory::Charge;
 
@@ -40,7 +41,7 @@ struct State {
     waiting: BTreeMap<Ticket, Sender<Stage>>,
     at_work: BTreeMap<Ticket, Arc<AtomicBool>>,
     /// One metrics guard per running query.
-    running: Vec<Running>,
+    running: Vec<GaugeGuard>,
     charge: Charge,
 }
 
@@ -110,7 +111,7 @@ impl Turns {
         let running = state.core.clients().0;
         state.running.truncate(running);
         while state.running.len() < running {
-            state.running.push(self.0.site.metrics.query_runs());
+            state.running.push(self.0.site.metrics.of::<QueryMetrics>().track_query());
         }
         state.count();
         drop(state);

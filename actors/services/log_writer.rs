@@ -5,8 +5,7 @@ use std::sync::Mutex;
 use millpond::storage::wal::Wal;
 
 use super::Service;
-use crate::log_writer::metrics::WalMetrics;
-use crate::log_writer::{LogWriter, LogWriterArguments};
+use crate::log_writer::{LogWriter, LogWriterArguments, WalMetrics};
 use crate::site::Site;
 use crate::supervision::{ChildSpec, Restart};
 

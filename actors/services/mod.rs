@@ -29,6 +29,8 @@ pub mod placer;
 pub mod query;
 pub mod shards;
 pub mod status;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -53,10 +55,6 @@ pub struct Service {
 impl Service {
     pub fn new(name: &'static str) -> Self {
         Self { name, children: Vec::new(), routes: Routes::default(), peer_methods: Vec::new() }
-    }
-
-    pub fn name(&self) -> &'static str {
-        self.name
     }
 
     /// Adds an actor under the root supervisor. Children start in the order in which they are added.

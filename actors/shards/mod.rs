@@ -7,6 +7,7 @@
 //! It gives every replica its tick. When the heads of the node outgrow their budget, it has the fullest sealed. A restart starts its
 //! shards anew and goes on clearing; they lose nothing.
 
+pub mod metrics;
 pub mod copies;
 pub mod replica;
 pub mod roster;
@@ -177,7 +178,7 @@ impl ShardsState {
     /// Replicas learn from the board where their peers are.
     fn tell_replicas(&self) {
         for shard in self.seats.keys().copied().chain([ShardId::METADATA]) {
-            if let Some(replica) = self.site.board.replica(shard) {
+            if let Some(replica) = self.site.board.shards().replica(shard) {
                 // One that starts looks at the board by itself.
                 let _ = replica.cast(ReplicaMessage::ClusterChanged);
             }
@@ -280,7 +281,7 @@ impl ShardsState {
                 seat.phase = Phase::Clearing;
                 let replica = seat.replica;
                 // From now on others say who leads it.
-                self.site.board.stands(SeatStanding::unknown(shard));
+                self.site.board.shards().set_status(SeatStanding::unknown(shard));
                 self.site.transfers.left(shard);
                 if !std::mem::replace(&mut seat.forgotten, true) {
                     // The log-writer is there as long as the node is.
@@ -312,8 +313,8 @@ impl ShardsState {
     fn tick(&mut self) -> Result<(), ActorError> {
         self.ticks += 1;
         let board = &self.site.board;
-        for shard in (0..board.shards()).map(ShardId).chain([ShardId::METADATA]) {
-            if let Some(replica) = board.replica(shard) {
+        for shard in (0..board.shards().count()).map(ShardId).chain([ShardId::METADATA]) {
+            if let Some(replica) = board.shards().replica(shard) {
                 // A replica that is not running needs no tick.
                 let _ = replica.cast(ReplicaMessage::Tick);
             }
@@ -328,21 +329,21 @@ impl ShardsState {
     /// Past the node's budget the fullest heads that this node may seal are sealed.
     fn relieve_memory(&self) {
         let (board, budget) = (&self.site.board, budget(&self.site));
-        if !budget.pressure(board.heads(&budget)).asks && !board.is_asked() {
+        if !budget.pressure(board.shards().heads(&budget)).asks && !board.peers().any_requests_seal() {
             return;
         }
         let cluster = board.cluster().borrow().clone();
-        let held = board.standings().into_iter().filter(|standing| standing.replica.is_some());
+        let held = board.shards().statuses().into_iter().filter(|standing| standing.replica.is_some());
         let head = |standing: SeatStanding| Head {
             shard: standing.shard,
             led: standing.leader == Some(self.site.env.node),
             unsealed: budget.weigh(standing.unsealed()),
             sealing: budget.weigh(standing.head()) - budget.weigh(standing.unsealed()),
-            asked: board.pressure_of(cluster.homes(standing.shard).into_values()).asks,
+            asked: board.peers().max_pressure(cluster.homes(standing.shard).into_values()).asks,
         };
         let heads: Vec<Head> = held.map(head).collect();
         for shard in budget.cut(&heads) {
-            if let Some(replica) = board.replica(shard) {
+            if let Some(replica) = board.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Seal { let_go: false });
             }
         }
@@ -383,7 +384,7 @@ fn sealer_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     let address = site.tree.seat(&format!("{shard}/sealer"), Some(&shard.to_string()));
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.replica(shard).expect("a placed shard has a seat");
+        let replica = site.board.shards().replica(shard).expect("a placed shard has a seat");
         (
             Sealer,
             SealerArguments {
@@ -402,7 +403,7 @@ pub fn snapshotter_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSp
     let address = site.tree.seat(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.replica(shard).expect("a placed shard has a seat");
+        let replica = site.board.shards().replica(shard).expect("a placed shard has a seat");
         (Snapshotter, SnapshotterArguments { replica, folder: folder.clone(), env: site.env.clone() })
     })
 }
@@ -425,12 +426,12 @@ pub struct Group {
 /// The replica of a group, below the supervisor of that group.
 pub fn replica_spec(site: &Site, group: Group, folder: &Folder) -> ChildSpec {
     let shard = group.shard;
-    let address = site.board.replica(shard).expect("a placed shard has a seat");
+    let address = site.board.shards().replica(shard).expect("a placed shard has a seat");
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
         let parent = shard.to_string();
         let sealer = (shard != ShardId::METADATA).then(|| site.tree.seat(&format!("{shard}/sealer"), Some(&parent)));
-        let retention = site.config.cluster.retention.policy(site.board.shards());
+        let retention = site.config.cluster.retention.policy(site.board.shards().count());
         let arguments = ReplicaArguments {
             group: group.clone(),
             budget: budget(&site),
@@ -446,7 +447,7 @@ pub fn replica_spec(site: &Site, group: Group, folder: &Folder) -> ChildSpec {
             links: site.links.clone(),
             board: site.board.clone(),
             env: site.env.clone(),
-            metrics: site.metrics.clone(),
+            metrics: site.metrics.of(),
             transfers: site.transfers.clone(),
         };
         (ReplicaActor, arguments)

@@ -27,6 +27,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
 use crate::board::{Phase, Standing};
 use crate::links::Method;
 use crate::messages::ReplicaMessage;
@@ -214,7 +215,7 @@ impl ScrubberState {
         self.worker.myself.detail("repair", format_args!("{file} is damaged"));
         // One that cannot be repaired now is looked at again and again.
         if self.damaged.len() < limits::SUSPECTS_MAX && !self.damaged.contains(&file) {
-            self.worker.arguments.site.metrics.damaged();
+            self.worker.arguments.site.metrics.of::<ScrubMetrics>().damaged();
             tracing::warn!(%shard, file = %file, offset = at, error = %why, "a file is damaged");
             self.damaged.insert(file);
         }
@@ -225,7 +226,7 @@ impl ScrubberState {
         if self.looked.len() < limits::SUSPECTS_MAX {
             self.looked.insert(suspect, Instant::now());
         }
-        let (shard, metrics) = (self.shard(), &self.worker.arguments.site.metrics);
+        let (shard, metrics) = (self.shard(), self.worker.arguments.site.metrics.of::<ScrubMetrics>());
         match outcome {
             Ok(Finding::Fine) => {}
             Ok(Finding::Whole(segment)) => self.worker.serve_from(vec![segment]),
@@ -258,7 +259,7 @@ impl ScrubberState {
     fn diverges(&mut self, node: NodeId, (from, to): (Offset, Offset)) {
         if self.diverging.insert((node, from)) {
             let worker = &self.worker;
-            worker.arguments.site.metrics.diverged();
+            worker.arguments.site.metrics.of::<ScrubMetrics>().diverged();
             worker.myself.detail("diverges", format_args!("offsets {from} to {to} from node {node}"));
             let shard = worker.arguments.shard;
             tracing::error!(%shard, node = node.0, from = from.0, to = to.0, "replicas hold different records");
@@ -301,7 +302,7 @@ impl Worker {
             Ok(repair::files(disk, shard)?)
         };
         let files = self.turn(look).await?;
-        let metrics = &self.arguments.site.metrics;
+        let metrics = self.arguments.site.metrics.of::<ScrubMetrics>();
         metrics.scrubbed(files.bytes);
         if files.damaged.is_some() {
             self.found(Suspect::Snapshot);
@@ -339,7 +340,7 @@ impl Worker {
             };
             let piece = reading.next(limits::SCRUB_PIECE_BYTES) as u64;
             sleep(transfers.reserve_scrub(piece)).await;
-            self.arguments.site.metrics.scrubbed(piece);
+            self.arguments.site.metrics.of::<ScrubMetrics>().scrubbed(piece);
             bytes += piece;
             read = self.turn(move |_, _| Ok(reading.step(limits::SCRUB_PIECE_BYTES)?)).await?;
         }
@@ -424,7 +425,7 @@ impl Worker {
     /// Whether the replica here cannot begin; one that follows writes its own snapshot soon.
     fn is_stuck(&self) -> bool {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
-        site.board.standing(*shard).is_some_and(|standing| standing.phase != Phase::Serving)
+        site.board.shards().status(*shard).is_some_and(|standing| standing.phase != Phase::Serving)
     }
 
     /// Has a newer snapshot copied, with its segments, from which the replica begins anew.
@@ -442,8 +443,8 @@ impl Worker {
     fn renew(&self, damaged: Index) -> bool {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         let leads = |standing: Standing| standing.role == Role::Leader && standing.applied >= damaged;
-        let leads = *shard != ShardId::METADATA && site.board.standing(*shard).is_some_and(leads);
-        let replica = site.board.replica(*shard).filter(|_| leads);
+        let leads = *shard != ShardId::METADATA && site.board.shards().status(*shard).is_some_and(leads);
+        let replica = site.board.shards().replica(*shard).filter(|_| leads);
         replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { let_go: false }).is_ok())
     }
 
@@ -501,7 +502,7 @@ impl Worker {
             if piece.len() != question.length as usize {
                 return Err(format!("node {node} answers with {} bytes of {}", piece.len(), question.length));
             }
-            site.metrics.transferred("fetched", piece.len() as u64);
+            site.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
             let (name, bytes, offset) = (name.clone(), offer.bytes(), question.offset);
             self.turn(move |disk, shard| Ok(copy::append(disk, shard, &name, bytes, offset, &piece)?)).await?;
         }
@@ -515,7 +516,7 @@ impl Worker {
 
     fn tell(&self, message: ReplicaMessage) {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
-        if let Some(replica) = site.board.replica(*shard) {
+        if let Some(replica) = site.board.shards().replica(*shard) {
             // One that is not running reads the files when it starts.
             let _ = replica.cast(message);
         }

@@ -17,6 +17,7 @@ use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
+use crate::shards::metrics::ShardMetrics;
 use crate::env::Lane;
 use crate::machine::{self, MachineError, SealWork, Written};
 use crate::messages::ReplicaMessage;
@@ -158,7 +159,7 @@ impl SealerArguments {
             adopted.or_else(|| millpond::mutant!(RefusedNotSealed).then(Written::default))
         });
         let written = adopted.map_or_else(|| work.write_segment(&self.site.env.disk), Ok)?;
-        self.site.metrics.sealed(written.raw_bytes(), written.bytes(), started.elapsed());
+        self.site.metrics.of::<ShardMetrics>().sealed(written.raw_bytes(), written.bytes(), started.elapsed());
         if written.bytes() > 0 {
             tracing::info!(name: "segment_sealed", %shard, index, bytes = written.bytes(), "segment written");
         } else {
@@ -178,7 +179,7 @@ impl SealerArguments {
         let adopted = all.zip(fetched).and_then(|(all, fetched)| self.adopt((all.from, all.to), all.digest, fetched));
         let merged = adopted.map_or_else(|| machine::merge(&self.site.env.disk, shard, segments), Ok)?;
         let bytes = merged.meta().bytes;
-        self.site.metrics.merged(bytes, started.elapsed());
+        self.site.metrics.of::<ShardMetrics>().compacted(bytes, started.elapsed());
         tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments merged");
         Ok(merged)
     }
@@ -188,7 +189,7 @@ impl SealerArguments {
         let shard = self.shard;
         match machine::adopt(&*self.site.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
-                self.site.metrics.adopted(segment.meta().bytes);
+                self.site.metrics.of::<ShardMetrics>().adopted(segment.meta().bytes);
                 tracing::debug!(name: "leader_segment_adopted", %shard, "the leader's segment is proven");
                 Some(segment)
             }

@@ -12,6 +12,7 @@
 //!
 //! This module knows nothing about specific actors.
 
+pub mod metrics;
 mod actor;
 mod budget;
 mod children;
@@ -20,7 +21,7 @@ mod record;
 mod root;
 mod seat;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tree;
 
 pub use actor::{Actor, ActorError};

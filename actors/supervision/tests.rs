@@ -13,17 +13,18 @@ use super::*;
 use crate::clock::Clock;
 
 #[derive(Debug)]
-struct Still;
+pub(crate) struct FixedClock;
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn now(&self) -> i64 {
         0
     }
 }
 
-fn tree() -> TreeHandle {
+/// Returns an empty tree whose clock is stopped at 0.
+pub(crate) fn test_tree(crash_allowed: bool) -> TreeHandle {
     let identity = TreeIdentity { node: NodeId(1), name: "node-1".to_owned(), boot: Boot(1) };
-    TreeHandle::new(identity, Arc::new(Still), true)
+    TreeHandle::new(identity, Arc::new(FixedClock), crash_allowed)
 }
 
 enum WorkerMessage {
@@ -88,7 +89,7 @@ const BUDGET: Restart = Restart {
 };
 
 async fn world(restart: Restart, tick: Option<Duration>) -> World {
-    let tree = tree();
+    let tree = test_tree(true);
     let node = tree.seat("node", None);
     let (first, second) = (tree.seat("first", Some("node")), tree.seat("second", Some("node")));
     let refused = Arc::new(AtomicU64::new(0));
@@ -234,7 +235,7 @@ async fn a_stopped_root_stops_its_children_first() {
 
 #[tokio::test(start_paused = true)]
 async fn the_root_fails_to_start_if_a_child_does() {
-    let tree = tree();
+    let tree = test_tree(true);
     let node = tree.seat("node", None);
     let child = tree.seat("child", Some("node"));
     let (lives, _seen) = mpsc::unbounded_channel();

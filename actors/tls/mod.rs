@@ -4,6 +4,7 @@
 //! no one else, so one node cannot impersonate another. The files are reloaded when they change. New connections use the new files, and an
 //! open connection is closed if its peer's certificate is no longer trusted.
 
+pub mod metrics;
 mod error;
 mod files;
 mod revoked;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{Expiry, Tls, TlsError, Trusted};
 use crate::env::{Env, Lane};
-use crate::metrics::Metrics;
+use crate::tls::metrics::TlsMetrics;
 use crate::supervision::{Actor, ActorError, Own};
 
 const DAY: i64 = 86_400;
@@ -35,7 +35,7 @@ pub struct CertificatesArguments {
     pub tls: Tls,
     pub env: Env,
     /// Receives the earliest expiry time.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<TlsMetrics>,
 }
 
 #[derive(Debug)]

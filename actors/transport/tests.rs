@@ -55,26 +55,7 @@ impl Inbound for Speaking {
     }
 
     fn call(&self, _: NodeId, method: Method, body: Bytes, answer: Answer) {
-        match method {
-            Method::Append => answer.send(Ok(body)),
-            Method::Scan
-            | Method::Records
-            | Method::Manifest
-            | Method::Chunk
-            | Method::Govern
-            | Method::Report
-            | Method::Plan
-            | Method::Transfer
-            | Method::Seal
-            | Method::Leave
-            | Method::Tree
-            | Method::Live
-            | Method::Crash
-            | Method::Block
-            | Method::Copies => {
-                answer.send(Err(Fault::application(body)));
-            }
-        }
+answer.send(if method == Method::Append { Ok(body) } else { Err(Fault::application(body)) });
     }
 
     fn hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {

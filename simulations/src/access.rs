@@ -105,7 +105,7 @@ impl Told {
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
             settled().find_map(|(token, (revoked, _))| {
                 let (board, hash) = (&up.site.board, hash(*token));
-                let judged = board.identify(&hash, 1);
+                let judged = board.freshness().identify(&hash, 1);
                 let is_unaware =
                     *revoked == Revoked::Yes && board.cluster().borrow().access().identify(&hash, 1).is_ok();
                 if is_unaware && judged == Err(AccessError::Stale) {
@@ -141,13 +141,13 @@ pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: 
         let Some((id, up)) = Some(dice.pick(&nodes)).and_then(|node| Some((node.id, node.up()?))) else { continue };
         let board = &up.site.board;
         let members = board.cluster().borrow().members().len();
-        let Some(rate) = board.limits_of(TENANT).rate() else { continue };
-        if 2 * board.levels().len() <= members {
+        let Some(rate) = board.tenants().limits(TENANT).rate() else { continue };
+        if 2 * board.peers().supported_versions().len() <= members {
             continue;
         }
         let bytes = dice.between(1, rate.burst / 2);
         lives.insert((id, up.site.env.boot));
-        if board.sends(TENANT, bytes).is_err() {
+        if board.tenants().admit(TENANT, bytes).is_err() {
             observed.saw("tenant held back");
             continue;
         }

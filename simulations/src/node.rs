@@ -12,7 +12,8 @@ use millpond::id::{Level, NodeId, StoreId};
 use millpond::storage::disk::Disk as _;
 use millpond::storage::lossy::LossyDisk;
 use millpond::storage::wal::WalOptions;
-use millpond_actors::boot::{BootError, Handles, Running, Store, start};
+use millpond_actors::boot::{BootError, DataDir, Handles, start};
+use millpond_actors::node::Running;
 use millpond_actors::clock::Clock;
 use millpond_actors::env::knobs::Knobs;
 use millpond_actors::env::{End, Env, Random};
@@ -561,7 +562,7 @@ impl Node {
             disk.lose("wal/");
         }
         let is_full = disk.free_bytes().is_ok_and(|free| free < self.wal.reserve_bytes);
-        let store = Store::open(&(shared.clone() as _), self.id, self.wal, now, draws)?;
+        let store = DataDir::open(&(shared.clone() as _), self.id, self.wal, now, draws)?;
         if is_full {
             self.observed.saw("start on a full disk");
         }

@@ -172,7 +172,7 @@ impl Operators {
         let ups: Vec<Up> = self.nodes.iter().filter_map(|node| node.up()).filter(belongs).collect();
         let up = ups.get(turn % ups.len().max(1)).ok_or_else(|| again("no node is up that belongs to the cluster"))?;
         let board = &up.site.board;
-        let levels = board.levels();
+        let levels = board.peers().supported_versions();
         let unheard = |node: &Arc<Node>| node.is_older() && levels.get(&node.id) > Some(&Level::FIRST);
         let upgrade = board.cluster().borrow().upgrade(&levels);
         if upgrade.waits.is_empty() && !self.nodes.iter().any(unheard) {
@@ -243,14 +243,14 @@ impl Operators {
 
     fn transfer(&self, cluster: &Cluster, shard: ShardId, pick: u64) -> Attempt {
         let Some(placement) = cluster.placement(shard) else { return Attempt::Again("it has no place yet".to_owned()) };
-        let leads = |up: &Up| up.site.board.standing(shard).is_some_and(|standing| standing.role == Role::Leader);
+        let leads = |up: &Up| up.site.board.shards().status(shard).is_some_and(|standing| standing.role == Role::Leader);
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
             return Attempt::Again("nobody leads it".to_owned());
         };
         let others: Vec<NodeId> =
             placement.replicas.keys().copied().filter(|node| *node != leader.site.env.node).collect();
         let Some(to) = counted(&others, pick) else { return Attempt::Refused("it has no other replica".to_owned()) };
-        let replica = leader.site.board.replica(shard);
+        let replica = leader.site.board.shards().replica(shard);
         if replica.is_some_and(|replica| replica.cast(ReplicaMessage::Transfer(to)).is_ok()) {
             Attempt::Done
         } else {

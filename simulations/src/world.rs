@@ -237,7 +237,7 @@ impl World {
     fn apart(&self, cluster: &Cluster, shard: ShardId) -> Option<String> {
         let mut ends = Vec::new();
         for node in self.sound(cluster).filter(|node| membership::holds(cluster, node, shard)) {
-            let standing = node.up()?.site.board.standing(shard)?;
+            let standing = node.up()?.site.board.shards().status(shard)?;
             if standing.leader.is_none() {
                 return Some(format!("{shard} has no leader on node {}", node.id));
             }
@@ -259,7 +259,7 @@ impl World {
             let up = node.up()?;
             let strange = (0..self.shards).map(ShardId).find(|shard| {
                 let folder = format!("shards/{}/", shard.0);
-                let runs = up.site.board.standing(*shard).is_some_and(|standing| standing.replica.is_some());
+                let runs = up.site.board.shards().status(*shard).is_some_and(|standing| standing.replica.is_some());
                 !membership::holds(&cluster, node, *shard)
                     && (runs || node.disk().paths(&folder).iter().any(|path| path.starts_with(&folder)))
             })?;

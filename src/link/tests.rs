@@ -88,24 +88,7 @@ impl World {
                     }
                 }
                 Effect::Request { life, call, method, body } => {
-                    let outcome = match method {
-                        Method::Append => Ok(body),
-                        Method::Scan
-                        | Method::Records
-                        | Method::Manifest
-                        | Method::Chunk
-                        | Method::Govern
-                        | Method::Seal
-                        | Method::Report
-                        | Method::Plan
-                        | Method::Transfer
-                        | Method::Leave
-                        | Method::Tree
-                        | Method::Live
-                        | Method::Crash
-                        | Method::Block
-                        | Method::Copies => Err(Fault::application(body)),
-                    };
+                    let outcome = if method == Method::Append { Ok(body) } else { Err(Fault::application(body)) };
                     later.extend([Event::Answer { life, call, outcome }, Event::Flush]);
                 }
                 Effect::Answered { call, outcome } => {

@@ -74,7 +74,7 @@ pub const NO_PLAN: &str = "cannot get the move plan from the leader of the metad
 /// Fetches the running and proposed moves from the leader of the metadata group. Returns `None` if the leader is unknown or does not
 /// respond.
 pub async fn plan(site: &Site) -> Option<Plan> {
-    let leader = site.board.leader(ShardId::METADATA)?;
+    let leader = site.board.shards().leader(ShardId::METADATA)?;
     if leader == site.env.node {
         let (reply, plan) = oneshot::channel();
         site.tree.seat("placer", Some(ROOT)).cast(PlacerMessage::Asked(PlanReply::Here(reply))).ok()?;
@@ -168,7 +168,7 @@ impl PlacerState {
 
     /// Returns whether the cluster is formed and this node leads the metadata group.
     fn plans(&self, cluster: &Cluster) -> bool {
-        let metadata = self.site.board.standing(ShardId::METADATA);
+        let metadata = self.site.board.shards().status(ShardId::METADATA);
         cluster.identity().is_some() && metadata.is_some_and(|standing| standing.role == Role::Leader)
     }
 
@@ -237,7 +237,7 @@ impl PlacerState {
     /// Proposes without waiting for the result. If the proposal is dropped, the next tick retries. Duplicates are safe, because each
     /// command is validated when it is applied.
     fn propose(&self, command: &Command) {
-        if let Some(replica) = self.site.board.replica(ShardId::METADATA) {
+        if let Some(replica) = self.site.board.shards().replica(ShardId::METADATA) {
             let (payload, reply) = (command.encode().into(), AppendReply::nobody());
             let _ = replica.cast(ReplicaMessage::Append { payload, reply });
         }
@@ -262,19 +262,19 @@ fn first_map(site: &Site, cluster: &Cluster) -> Option<Command> {
 /// Transfers the leaderships that exceed this node's share, or all of them if the node is not eligible to lead.
 fn spread_leaders(site: &Site) {
     let node = site.env.node;
-    if !site.board.is_fit() {
+    if !site.board.may_lead() {
         leave_leadership(site);
         return;
     }
     let cluster = site.board.cluster().borrow().clone();
     let connected = site.links.peers().into_iter().filter(|peer| peer.state == PeerState::Connected);
-    let peers = connected.map(|peer| peer.node).filter(|peer| site.board.is_peer_fit(*peer));
+    let peers = connected.map(|peer| peer.node).filter(|peer| site.board.peers().may_lead(*peer));
     let alive: BTreeSet<NodeId> = peers.chain([node]).collect();
-    let standings = site.board.standings().into_iter();
+    let standings = site.board.shards().statuses().into_iter();
     let observed = standings.filter_map(|standing| Some((standing.shard, standing.leader?))).collect();
     let transfers = plan_leaders(&cluster.staying(), &observed, &alive, &cluster.draining()).into_iter();
     for transfer in transfers.filter(|transfer| transfer.from == node) {
-        if let Some(replica) = site.board.replica(transfer.shard) {
+        if let Some(replica) = site.board.shards().replica(transfer.shard) {
             let _ = replica.cast(ReplicaMessage::Transfer(transfer.to));
         }
     }
@@ -283,14 +283,14 @@ fn spread_leaders(site: &Site) {
 /// Asks every local leader to transfer leadership to its most up-to-date eligible follower. Returns whether this node still leads any group
 /// that has followers.
 pub fn leave_leadership(site: &Site) -> bool {
-    let standings = site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA));
+    let standings = site.board.shards().statuses().into_iter().chain(site.board.shards().status(ShardId::METADATA));
     let led = standings.filter(|standing| standing.role == Role::Leader && !standing.followers.is_empty());
     led.fold(false, |_, standing| {
         let able = |follower: &&Follower| {
-            follower.active && !follower.learner && !follower.needs_snapshot && site.board.is_peer_fit(follower.node)
+            follower.active && !follower.learner && !follower.needs_snapshot && site.board.peers().may_lead(follower.node)
         };
         let to = standing.followers.iter().filter(able).max_by_key(|follower| follower.matched);
-        if let (Some(to), Some(replica)) = (to, site.board.replica(standing.shard)) {
+        if let (Some(to), Some(replica)) = (to, site.board.shards().replica(standing.shard)) {
             let _ = replica.cast(ReplicaMessage::Transfer(to.node));
         }
         true

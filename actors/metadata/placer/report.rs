@@ -72,18 +72,18 @@ impl NodeReport {
     /// Builds the current report of this node.
     pub fn of(site: &Site) -> Self {
         let standings: Vec<Standing> =
-            site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA)).collect();
+            site.board.shards().statuses().into_iter().chain(site.board.shards().status(ShardId::METADATA)).collect();
         let given_up = |standing: &Standing| {
-            let down = site.board.replica(standing.shard)?.record().state() == ActorState::Down;
+            let down = site.board.shards().replica(standing.shard)?.record().state() == ActorState::Down;
             Some((standing.shard, standing.replica.filter(|_| down && standing.phase == Phase::Down)?))
         };
         let state = site
             .board
-            .confirmation()
+            .freshness().last_confirmation()
             .map(|last| StateAge { applied: site.board.cluster().borrow().applied(), age: last.as_of.elapsed() });
         Self {
             state,
-            has_room: site.board.takes_ingest().is_ok(),
+            has_room: site.board.disk().check_space().is_ok(),
             bytes: standings.iter().map(|standing| standing.segment_bytes).sum(),
             given_up: standings.iter().filter_map(given_up).collect(),
             led: standings.iter().filter_map(Led::of).collect(),

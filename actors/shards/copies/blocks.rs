@@ -28,7 +28,7 @@ pub struct Fetched {
 pub fn serve(site: &Site, body: &[u8], answer: Answer) {
     // Dropped, the answer says that nobody answered.
     let Ok(BlockRequest { shard, offsets, block }) = BlockRequest::decode(body) else { return };
-    let Some(replica) = site.board.replica(shard) else { return };
+    let Some(replica) = site.board.shards().replica(shard) else { return };
     let (site, (reply, found)) = (site.clone(), oneshot::channel());
     drop(replica.cast(ReplicaMessage::Segment { offsets, reply: reply.into() }));
     tokio::spawn(async move {

@@ -18,6 +18,7 @@ use millpond::transfer::{Effect, Event, Failure, Fetch};
 use millpond_api::moves::CopyKind;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::shards::metrics::TransferMetrics;
 use crate::links::{CallError, FaultCode, Method};
 use crate::site::Site;
 use crate::site::copies::CopyProgress;
@@ -251,7 +252,7 @@ impl FetcherState {
             Effect::AskManifest { ticket, source } => self.ask_manifest(ticket, source),
             Effect::AskChunk { ticket, source, request } => self.ask_chunk(ticket, source, request),
             Effect::Append { ticket, name, bytes, offset, piece } => {
-                self.arguments.site.metrics.transferred("fetched", piece.len() as u64);
+                self.arguments.site.metrics.of::<TransferMetrics>().transferred("fetched", piece.len() as u64);
                 self.work(&self.arguments.parts, "writing a copy", move || {
                     let outcome = copy::append(&*disk, shard, &name, bytes, offset, &piece);
                     Event::Appended { ticket, outcome: outcome.map_err(|error| error.to_string()) }
@@ -306,7 +307,7 @@ impl FetcherState {
 
     fn end(&mut self, outcome: Result<Arrived, String>) {
         let Some(running) = self.running.take() else { return };
-        let (shard, metrics) = (self.arguments.shard, &self.arguments.site.metrics);
+        let (shard, metrics) = (self.arguments.shard, self.arguments.site.metrics.of::<TransferMetrics>());
         match &outcome {
             Ok(arrived) => {
                 metrics.transfer_ended("arrived");

@@ -12,6 +12,7 @@ use millpond::storage::snapshot::SnapshotError;
 use millpond::transfer::wire::{ChunkRequest, Manifest, ManifestRequest, Refusal};
 use millpond::transfer::{Purpose, TransferError};
 
+use crate::shards::metrics::TransferMetrics;
 use crate::env::Lane;
 use crate::links::{Answer, Fault, FaultCode};
 use crate::site::Site;
@@ -95,7 +96,7 @@ pub fn newest(site: &Site, from: NodeId, purpose: Purpose, shard: ShardId) -> Re
 fn read_chunk(site: &Site, from: NodeId, body: &[u8]) -> Result<Bytes, Refusal> {
     let too_long = || Refusal::Failed("a piece may not be that long".to_owned());
     let piece = piece(site, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
-    site.metrics.transferred("served", piece.len() as u64);
+    site.metrics.of::<TransferMetrics>().transferred("served", piece.len() as u64);
     Ok(piece)
 }
 

@@ -27,7 +27,6 @@ use crate::env::knobs::Knobs;
 use crate::env::{Env, Frame, Inline, PeerLink};
 use crate::host::system::{MachineClock, MachineEnd, MachineRandom};
 use crate::links::{Answer, Inbound, Links, PeerState};
-use crate::metrics::{Metrics, Standing};
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_seat, fetcher_spec};
 use crate::shards::snapshotter::{Gone, SnapshotterMessage};
 use crate::shards::snapshotter_spec;
@@ -132,12 +131,13 @@ async fn node(node: NodeId, peer: NodeId, wire: &Arc<Wire>, actors: fn(&Site) ->
         log: tree.seat("log-writer", Some(ROOT)),
         links: Links::new(node, &tree, &[(peer, "nowhere:1".to_owned())], 0),
         memory: Accounts::default(),
-        metrics: Arc::new(Metrics::new("", tree.clone(), Standing::default)),
+        metrics: Arc::default(),
         merging: Arc::new(Semaphore::new(1)),
         env,
         tree,
         transfers,
     };
+    crate::shards::metrics::register(&site.metrics, &site.board);
     wire.0.lock().unwrap().insert(node, site.links.clone());
     let desk = Arc::new(Desk::default());
     assert!(desk.0.set(site.clone()).is_ok());

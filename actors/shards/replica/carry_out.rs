@@ -167,7 +167,7 @@ impl ReplicaState {
             }
             Applied::Seal(job) => self.seal_applied(job)?,
             Applied::Cluster { cluster, outcome } => {
-                self.arguments.board.cluster_is(cluster);
+                self.arguments.board.cluster().publish(cluster);
                 if let Some((reply, _)) = waiting {
                     reply.send(AppendOutcome::Governed(outcome.into()));
                 }
@@ -214,14 +214,14 @@ impl ReplicaState {
         if let Some(leader) = standing.leader {
             self.myself.detail("leader", leader);
         }
-        arguments.board.stands(standing);
+        arguments.board.shards().set_status(standing);
     }
 
     /// Shows how far this replica has come. All else that it stands for changes rarely and is shown then, or with a tick: with each
     /// entry it would cost more than the entry.
     fn went_on(&self) {
         let (Some(machine), Some(core)) = (&self.machine, &self.core) else { return };
-        self.arguments.board.went_on(self.arguments.group.shard, |standing| {
+        self.arguments.board.shards().update_status(self.arguments.group.shard, |standing| {
             show_progress(standing, machine);
             standing.committed = core.committed();
             standing.persisted = core.persisted();

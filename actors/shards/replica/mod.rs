@@ -38,7 +38,7 @@ use crate::log_writer::LogWriterMessage;
 use crate::machine::{Machine, Origin};
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::metrics::Metrics;
+use crate::shards::metrics::ShardMetrics;
 use crate::shards::Group;
 use crate::shards::copies::fetcher::FetcherMessage;
 use crate::shards::sealer::SealerMessage;
@@ -83,7 +83,7 @@ pub struct ReplicaArguments {
     /// Clock, randomness, disk, threads.
     pub env: Env,
     /// Counters.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<ShardMetrics>,
     /// Copies, which make room for records.
     pub transfers: Transfers,
 }
@@ -91,7 +91,7 @@ pub struct ReplicaArguments {
 impl ReplicaArguments {
     /// Returns the clock that shard time follows, in nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
-        self.board.sober(self.env.clock.now())
+        self.board.time().clamped_now(self.env.clock.now())
     }
 
     fn lifecycle_options(&self) -> LifecycleOptions {
@@ -194,7 +194,7 @@ impl Drop for ReplicaState {
     /// A life that ended, however it ended, leads nothing.
     fn drop(&mut self) {
         let Group { shard, id, .. } = self.arguments.group;
-        self.arguments.board.stands(Standing { phase: Phase::Down, replica: Some(id), ..Standing::unknown(shard) });
+        self.arguments.board.shards().set_status(Standing { phase: Phase::Down, replica: Some(id), ..Standing::unknown(shard) });
     }
 }
 
@@ -266,7 +266,7 @@ impl ReplicaState {
     fn restored(&mut self, outcome: Result<(Box<Machine>, Option<Origin>), String>) -> Result<(), ActorError> {
         let (machine, origin) = outcome.map_err(|error| format!("the snapshot cannot be read: {error}"))?;
         if let Machine::Metadata(metadata) = &*machine {
-            self.arguments.board.cluster_is(Arc::clone(metadata.cluster()));
+            self.arguments.board.cluster().publish(Arc::clone(metadata.cluster()));
         }
         (self.machine, self.origin) = (Some(machine), origin);
         self.open_log()
@@ -404,8 +404,8 @@ impl ReplicaState {
         };
         let ReplicaArguments { board, budget, .. } = &self.arguments;
         let (bytes, own) = (Command::raw_bytes(&payload).max(payload.len() as u64), budget.weigh(machine.head()));
-        let elsewhere = board.pressure_of(self.homes.values().copied()).excess;
-        let heads = Heads { elsewhere, ..board.heads(budget) };
+        let elsewhere = board.peers().max_pressure(self.homes.values().copied()).excess;
+        let heads = Heads { elsewhere, ..board.shards().heads(budget) };
         match self.pace.admit(Instant::now(), bytes, own, heads, *budget) {
             Admission::Now => self.propose(payload, reply),
             Admission::After(wait) => {
@@ -440,7 +440,7 @@ impl ReplicaState {
             reply.send(AppendOutcome::Busy);
             return Ok(());
         }
-        let full = self.ingests() && self.arguments.board.takes_ingest().is_err();
+        let full = self.ingests() && self.arguments.board.disk().check_space().is_err();
         if full || self.proposals.len() >= limits::PROPOSALS_WAITING_MAX {
             reply.send(AppendOutcome::Busy);
             return Ok(());

@@ -74,12 +74,12 @@ impl LifecycleContext for ReplicaContext<'_> {
 
     fn has_disk_space(&self) -> bool {
         let board = &self.arguments.board;
-        board.takes_ingest().is_ok() && self.locations.values().all(|node| board.is_peer_fit(*node))
+        board.disk().check_space().is_ok() && self.locations.values().all(|node| board.peers().may_lead(*node))
     }
 
     fn has_memory_pressure(&self) -> bool {
         let ReplicaArguments { board, budget, .. } = self.arguments;
-        let (heads, peers) = (board.heads(budget), board.pressure_of(self.locations.values().copied()));
+        let (heads, peers) = (board.shards().heads(budget), board.peers().max_pressure(self.locations.values().copied()));
         budget.fills(heads) || budget.pressure(heads).excess.max(peers.excess) > 0
     }
 
@@ -90,11 +90,11 @@ impl LifecycleContext for ReplicaContext<'_> {
     fn keys_to_keep(&self) -> Option<u64> {
         let ReplicaArguments { board, budget, .. } = self.arguments;
         let (keys, memory) = self.machine?.keys();
-        budget.keys_to_keep(board.heads(budget).replicas, keys, memory)
+        budget.keys_to_keep(board.shards().heads(budget).replicas, keys, memory)
     }
 
     fn cluster_version(&self) -> Level {
-        self.arguments.board.level()
+        self.arguments.board.cluster().version()
     }
 }
 

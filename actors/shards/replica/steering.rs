@@ -51,7 +51,7 @@ impl ReplicaState {
         let able = |peer: &&PeerStatus| {
             // The metadata group decides also where disks are full.
             let metadata = self.arguments.group.shard == ShardId::METADATA;
-            let fit = metadata || self.home(peer.id).is_some_and(|node| self.arguments.board.is_peer_fit(node));
+            let fit = metadata || self.home(peer.id).is_some_and(|node| self.arguments.board.peers().may_lead(node));
             caught_up.contains(&peer.id) && !peer.learner && fit
         };
         let peers = core.peers();

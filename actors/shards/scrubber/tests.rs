@@ -45,7 +45,7 @@ impl Actor for Stand {
 }
 
 fn actors(site: &Site) -> Vec<ChildSpec> {
-    let (replica, here) = (site.board.replica(SHARD).unwrap(), site.clone());
+    let (replica, here) = (site.board.shards().replica(SHARD).unwrap(), site.clone());
     let stand = ChildSpec::new(&replica, Restart::ISOLATED, move || (Stand, here.clone()));
     let folder = Folder::default();
     vec![stand, scrubber_spec(site, SHARD, &folder), fetcher_spec(site, SHARD, &folder)]
@@ -65,7 +65,7 @@ async fn pair() -> (Node, Node) {
     state.apply(Index(2), &Command::PlaceShards { map }.encode()).unwrap();
     assert_eq!(state.homes(SHARD).len(), 2);
     for node in [&source, &target] {
-        node.site.board.cluster().send_replace(Arc::new(state.clone()));
+        node.site.board.cluster().replace(Arc::new(state.clone()));
     }
     (source, target)
 }
@@ -227,7 +227,7 @@ async fn a_leader_whose_peers_have_another_snapshot_writes_a_new_one() {
     store(&source.disk, 30, &[1_000]);
     store(&target.disk, 40, &[1_000, 8_000]);
     spoil_snapshot(&target, 40);
-    target.site.board.seat(SHARD).unwrap().send_modify(|seat| {
+    target.site.board.shards().watch(SHARD).unwrap().send_modify(|seat| {
         (seat.standing.role, seat.standing.phase) = (Role::Leader, Phase::Serving);
         seat.standing.applied = Index(44);
     });

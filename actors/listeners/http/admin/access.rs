@@ -77,7 +77,7 @@ fn new_token(request: TokenRequest, now: i64) -> Result<Token, RequestError> {
 async fn carry_as(site: &Site, identity: &Identity, command: Command) -> Result<Response, RequestError> {
     // A restricted admin's permissions depend on the existing tokens and limits, so do not authorize against stale state.
     if identity.grant.is_restricted() {
-        timeout(limits::CATCH_UP_WAIT, site.board.catch_up()).await.map_err(|_| AccessError::Stale)?;
+        timeout(limits::CATCH_UP_WAIT, site.board.freshness().catch_up()).await.map_err(|_| AccessError::Stale)?;
     }
     let cluster = site.board.cluster().borrow().clone();
     identity.authorize(cluster.operation(&command))?;

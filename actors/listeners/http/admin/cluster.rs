@@ -197,7 +197,7 @@ async fn replication(site: Site, request: Request) -> Result<Response, RequestEr
 /// Raises the cluster version to the newest that this build supports, if every node supports it.
 async fn finish_upgrade(site: Site, request: Request) -> Result<Response, RequestError> {
     let Nothing {} = read_json(request).await?;
-    let upgrade = site.board.cluster().borrow().upgrade(&site.board.levels());
+    let upgrade = site.board.cluster().borrow().upgrade(&site.board.peers().supported_versions());
     let report = upgrade_report(&upgrade);
     if !report.waits.is_empty() {
         let why = format!("the upgrade cannot be finished: {}", report.waits.join(", "));
@@ -244,7 +244,7 @@ pub(super) async fn carry(site: &Site, command: Command, nodes: &[NodeId]) -> Re
 
 /// Rejects a command that needs a newer cluster version, because a node that cannot decode a command stops.
 fn check_level(site: &Site, command: &Command) -> Result<(), RequestError> {
-    if site.board.level() >= command.needs() || matches!(command, Command::RaiseLevel { .. }) {
+    if site.board.cluster().version() >= command.needs() || matches!(command, Command::RaiseLevel { .. }) {
         return Ok(());
     }
     Err(RequestError::new(StatusCode::CONFLICT, CommandRefusal::Level))
@@ -272,7 +272,7 @@ fn group(site: &Site, text: &str) -> Result<ShardId, RequestError> {
     if text == ShardId::METADATA.to_string() {
         return Ok(ShardId::METADATA);
     }
-    parse_shard(text, site.board.shards()).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))
+    parse_shard(text, site.board.shards().count()).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))
 }
 
 fn store(text: &str) -> Result<StoreId, RequestError> {

@@ -109,10 +109,10 @@ impl ClusterFeed {
         report.nodes.iter_mut().for_each(|node| node.clock_ahead_ms -= node.clock_ahead_ms % 100);
         let cluster = site.board.cluster().borrow().clone();
         self.version += 1;
-        for placement in site.board.groups().filter_map(|shard| cluster.placement(shard)) {
+        for placement in site.board.shards().groups().filter_map(|shard| cluster.placement(shard)) {
             let lost = placement.replicas.iter().filter(|(_, replica)| cluster.lost().contains(replica));
             let row = ShardRow {
-                leader: site.board.leader(placement.shard),
+                leader: site.board.shards().leader(placement.shard),
                 nodes: placement.replicas.keys().copied().collect(),
                 lost: lost.map(|(node, _)| *node).collect(),
             };

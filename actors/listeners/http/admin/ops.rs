@@ -19,6 +19,7 @@ use millpond_api::tree::{ActorReport, ActorState, NodeTree, TreeReport};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use crate::ingest::metrics::IngestMetrics;
 use crate::backup::Backups;
 use crate::board::Board;
 use crate::listeners::http::common::response::json;
@@ -70,9 +71,9 @@ pub fn routes(site: &Site, greeting: watch::Receiver<Arc<Greeting>>, backups: Ba
 }
 
 fn space(board: &Board) -> SpaceReport {
-    let replicas = board.standings();
+    let replicas = board.shards().statuses();
     SpaceReport {
-        disk: board.fill(),
+        disk: board.disk().usage(),
         dropped_segments: replicas.iter().map(|replica| replica.dropped_segments).sum(),
         dropped_bytes: replicas.iter().map(|replica| replica.dropped_bytes).sum(),
     }
@@ -162,7 +163,7 @@ async fn status(state: Arc<OpsState>, _: Request) -> Response {
             restarts,
             space: (state.space)(),
             backup: (state.backup)(),
-            refused: state.metrics.ingest.refusals(),
+            refused: state.metrics.of::<IngestMetrics>().refusals(),
             parts: all
                 .into_iter()
                 .filter(|actor| ["replica", "peer", "peer-link"].contains(&actor.kind.as_str()))
@@ -232,7 +233,7 @@ mod tests {
     use millpond::access::Identity;
 
     use super::*;
-    use crate::metrics::Standing;
+    use crate::supervision::tests::test_tree;
     use crate::supervision::{Actor, ActorError, Address, Own, Root, spawn_root};
     use millpond_client::http::Answer;
 
@@ -260,7 +261,9 @@ mod tests {
     }
 
     async fn node(crash_allowed: bool, ready: Result<(), String>) -> Node {
-        let tree = metrics::tests::tree(crash_allowed);
+        let tree = test_tree(crash_allowed);
+let metrics = Arc::new(Metrics::default());
+crate::supervision::metrics::register(&metrics, &tree);
         let _: Address<()> = tree.seat("shard-1", None);
         let address = tree.seat("shard-1/replica", Some("shard-1"));
         let replica = spawn_root(&address, Idle, ()).await.unwrap();
@@ -270,7 +273,7 @@ mod tests {
             peer_tree: Box::new(|node| {
                 Box::pin(async move { Err(format!("node {node} does not exist in this test")) })
             }),
-            metrics: Arc::new(Metrics::new("", tree.clone(), Standing::default)),
+            metrics,
             config: Arc::new(Config::single()),
             build: Arc::default(),
             space: Box::new(|| SpaceReport { dropped_segments: 3, ..SpaceReport::default() }),

@@ -42,7 +42,7 @@ pub fn routes(site: Site) -> Routes {
 }
 
 async fn shards(site: Site, _: Request) -> Response {
-    let shards: Vec<ShardReport> = site.board.standings().into_iter().map(|standing| report(&site, standing)).collect();
+    let shards: Vec<ShardReport> = site.board.shards().statuses().into_iter().map(|standing| report(&site, standing)).collect();
     json(StatusCode::OK, &shards)
 }
 
@@ -62,7 +62,7 @@ fn report(site: &Site, standing: Standing) -> ShardReport {
 }
 
 async fn replicas(site: Site, _: Request) -> Response {
-    let replicas = site.board.standings().into_iter().chain(site.board.standing(ShardId::METADATA));
+    let replicas = site.board.shards().statuses().into_iter().chain(site.board.shards().status(ShardId::METADATA));
     json(StatusCode::OK, &replicas.map(replica_status).collect::<Vec<_>>())
 }
 

@@ -26,7 +26,7 @@ use crate::issuers::Issuers;
 use crate::listeners::http::common::headers::named_tenant;
 use crate::listeners::http::common::params::decode_segment;
 use crate::listeners::http::routes::RequiredAccess;
-use crate::metrics::Metrics;
+use crate::listeners::metrics::ListenerMetrics;
 use crate::secrets;
 use crate::site::Site;
 use crate::tls::role_name;
@@ -51,7 +51,7 @@ pub struct Authenticator {
     cluster: String,
     certificates: Vec<CertificateGrant>,
     issuers: Issuers,
-    metrics: Arc<Metrics>,
+    metrics: Arc<ListenerMetrics>,
     board: Board,
     clock: Arc<dyn Clock>,
     admin_key: Option<TokenHash>,
@@ -70,7 +70,7 @@ impl Authenticator {
             cluster: cluster.name.to_string(),
             certificates: cluster.certificates.clone(),
             issuers,
-            metrics: Arc::clone(&site.metrics),
+            metrics: site.metrics.of(),
             board: site.board.clone(),
             clock: Arc::clone(&site.env.clock),
             admin_key,
@@ -152,7 +152,7 @@ impl Authenticator {
                 tokio::select! {
                     biased;
                     () = known => {}
-                    () = self.board.catch_up() => {}
+                    () = self.board.freshness().catch_up() => {}
                 }
             };
             outcome = timeout(limits::CATCH_UP_WAIT, decided).await.map_or(Err(AccessError::Stale), |()| identify());
@@ -175,7 +175,7 @@ impl Authenticator {
         if self.admin_key == Some(*hash) && from.is_some_and(|address| address.to_canonical().is_loopback()) {
             return Ok(Identity::of_role("the admin key", Role::Admin));
         }
-        self.board.identify(hash, self.clock.now())
+        self.board.freshness().identify(hash, self.clock.now())
     }
 
     /// Returns the identity of a client certificate that the cluster file lists, or that the cluster's CA issued for a role.

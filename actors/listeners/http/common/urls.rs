@@ -9,7 +9,7 @@ use crate::site::Site;
 
 /// Returns a node's URL, from the address that the node announced or else from this node's configuration.
 pub fn node_url(site: &Site, node: NodeId) -> Option<String> {
-    let said = if node == site.env.node { Some(metadata::http(site)) } else { site.board.address(node) };
+    let said = if node == site.env.node { Some(metadata::http(site)) } else { site.board.peers().http_address(node) };
     let configured = || Some(site.config.cluster.node(node)?.http.as_str().to_owned());
     // Use plain HTTP until TLS is mandatory, because other nodes may not support it yet.
     let speaks_tls = site.config.node.tls.as_ref().is_some_and(|tls| tls.clients == TlsMode::Only);

@@ -119,7 +119,7 @@ fn duration(duration: Duration) -> String {
 /// Returns the limits that Grafana's Logs Drilldown reads at startup. As in Loki, `0s` means no limit.
 async fn drilldown_limits(gate: QueryGate, _: Request) -> Response {
     let site = gate.site();
-    let retention = site.config.cluster.retention.policy(site.board.shards());
+    let retention = site.config.cluster.retention.policy(site.board.shards().count());
     let limits: Value = json!({
         "discover_log_levels": true,
         "discover_service_name": SERVICE_LABELS,

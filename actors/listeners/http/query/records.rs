@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::request::scope;
 use super::streaming;
+use crate::query::metrics::QueryMetrics;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{Params, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
@@ -38,7 +39,7 @@ async fn records(gate: QueryGate, request: Request) -> Response {
     let read = async {
         let scope = scope(&gate, &request)?;
         let params = Params::of(request).await?;
-        let shards = gate.site().board.shards();
+        let shards = gate.site().board.shards().count();
         let shard = parse_shard(&shard, shards).map_err(|why| RequestError::new(StatusCode::NOT_FOUND, why))?;
         let (query, source) = plan(&params)?;
         gate.records(shard, query, source, scope).await.map_err(RequestError::from)
@@ -47,7 +48,7 @@ async fn records(gate: QueryGate, request: Request) -> Response {
         Ok(page) => answer(page, whole),
         Err(refused) => refused.into_response(),
     };
-    gate.site().metrics.queried("records", response.status().as_u16(), began.elapsed());
+    gate.site().metrics.of::<QueryMetrics>().queried("records", response.status().as_u16(), began.elapsed());
     response
 }
 

@@ -17,6 +17,7 @@ use millpond::retention::Hidden;
 use tokio::time::Instant;
 
 use super::streaming;
+use crate::query::metrics::QueryMetrics;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::headers::named_tenant;
@@ -67,7 +68,7 @@ impl Asked {
 pub(super) fn scope(gate: &QueryGate, request: &Request) -> Result<Scope, RequestError> {
     let identity = caller_identity(request)?;
     let tenant = identity.asks_of(named_tenant(request.headers())?)?;
-    let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.level());
+    let (unseen, level) = (Hidden::but(&identity.grant.matchers), gate.site().board.cluster().version());
     let scope = Scope { who: Arc::clone(&identity.name), tenant: tenant.map(Into::into), unseen, tenant_label: false };
     if scope.has_several_tenants() && level < Level::ACCESS {
         let why = "queries across several tenants are available after `millpond upgrade finish`";
@@ -120,7 +121,7 @@ const CLIENT_LEFT: u16 = 499;
 
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
-        self.gate.site().metrics.queried(self.kind, self.status, self.began.elapsed());
+        self.gate.site().metrics.of::<QueryMetrics>().queried(self.kind, self.status, self.began.elapsed());
     }
 }
 

@@ -1,6 +1,5 @@
 //! `GET /loki/api/v1/tail`: follows a log query over a WebSocket, with one JSON frame per batch. No records are dropped.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::Request;
@@ -20,7 +19,7 @@ use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::Params;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes};
 use crate::listeners::http::websocket::PendingWebSocket;
-use crate::metrics::Metrics;
+use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryGate, TailQuestion};
 
 /// The default start of a tail, as a duration before now.
@@ -40,17 +39,7 @@ async fn tail(gate: QueryGate, mut request: Request) -> Result<Response, Request
         let frame = tail.next().await.map(|records| Message::Text(tail_frame(&records, encoding).into()));
         Some((frame.map_err(|error| error.to_string()), tail))
     });
-    gate.site().metrics.tail_opened();
-    Ok(opening.send(frames.boxed(), Counted(Arc::clone(&gate.site().metrics))))
-}
-
-/// Counts a tail as open in the metrics until dropped.
-struct Counted(Arc<Metrics>);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.tail_closed();
-    }
+    Ok(opening.send(frames.boxed(), gate.site().metrics.of::<QueryMetrics>().track_tail()))
 }
 
 fn question(gate: &QueryGate, request: &Request) -> Result<TailQuestion, RequestError> {

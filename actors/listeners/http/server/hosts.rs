@@ -36,7 +36,7 @@ impl AllowedHosts {
     fn is_member(&self, host: &Host) -> bool {
         let cluster = self.board.cluster().borrow().clone();
         cluster.members().iter().any(|(node, member)| {
-            let addresses = [Some(member.address.clone()), self.board.address(*node)];
+            let addresses = [Some(member.address.clone()), self.board.peers().http_address(*node)];
             let hosts = addresses.into_iter().flatten().filter_map(|address| HostPort::try_from(address).ok()?.host());
             hosts.into_iter().any(|known| known == *host)
         })
@@ -70,11 +70,11 @@ mod tests {
     use millpond::id::{Index, NodeId, ReplicaId, StoreId};
 
     use super::*;
-    use crate::metrics;
+    use crate::supervision::tests::test_tree;
 
     #[test]
     fn the_host_name_of_a_node_that_joined_later_is_allowed() {
-        let board = Board::new(NodeId(1), 1, &metrics::tests::tree(false));
+        let board = Board::new(NodeId(1), 1, &test_tree(false));
         let names = AllowedHosts { configured: Config::single().hosts(), board: board.clone() };
         let known = |host: &str| names.know(&Authority::parse(host).unwrap().host);
         assert!(known("node-1:3100") && !known("late.example:3100"));
@@ -87,7 +87,7 @@ mod tests {
         };
         let mut cluster = Cluster::default();
         cluster.apply(Index(1), &form.encode()).unwrap();
-        board.cluster_is(Arc::new(cluster));
+        board.cluster().publish(Arc::new(cluster));
         assert!(known("Late.Example:3100") && !known("later.example:3100"));
     }
 }

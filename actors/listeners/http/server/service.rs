@@ -30,7 +30,7 @@ use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteMatch, Rou
 use crate::listeners::http::websocket;
 use crate::listeners::ingest_handler::IngestHandler;
 use crate::listeners::port::PortSettings;
-use crate::metrics::Metrics;
+use crate::listeners::metrics::ListenerMetrics;
 use crate::site::Site;
 
 const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records and queries to /loki/api/v1/query_range; \
@@ -56,7 +56,7 @@ struct ServiceState {
     admin_origins: OriginPolicy,
     authenticator: Arc<Authenticator>,
     audit: Audit,
-    metrics: Arc<Metrics>,
+    metrics: Arc<ListenerMetrics>,
     ingest: IngestHandler,
 }
 
@@ -70,7 +70,7 @@ impl HttpService {
             admin_origins: OriginPolicy::new(RouteClass::Admin, &site.config),
             authenticator: Arc::new(authenticator),
             audit,
-            metrics: Arc::clone(&site.metrics),
+            metrics: site.metrics.of(),
             ingest,
         };
         Self { shared: Arc::new(shared), port: PortSettings::default(), is_reserved: false }

@@ -16,12 +16,13 @@ use millpond::limits;
 use millpond::shard::Command;
 use millpond::storage::error::StorageError;
 use millpond::storage::wal::{LogOp, Space, Wal};
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::time::Instant;
 
 use crate::board::{Board, Room};
 use crate::env::{End, Env, Lane};
 use crate::messages::ReplicaMessage;
-use crate::metrics::Metrics;
+use crate::metrics::{DurationHistogram, MetricSet, Metrics, OptionalGauge};
 use crate::supervision::{Actor, ActorError, Own};
 
 /// The approximate overhead of a WAL record, in addition to its payload.
@@ -111,7 +112,7 @@ pub struct LogWriterArguments {
     pub env: Env,
     /// Used to publish the disk space status.
     pub board: Board,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<WalMetrics>,
 }
 
 pub struct LogWriterState {
@@ -127,7 +128,7 @@ pub struct LogWriterState {
     newest: BTreeMap<ShardId, Incarnation>,
     env: Env,
     board: Board,
-    metrics: Arc<Metrics>,
+    metrics: Arc<WalMetrics>,
 }
 
 impl Actor for LogWriter {
@@ -265,12 +266,12 @@ impl LogWriterState {
             drop(myself.cast_after(limits::DISK_FULL_RETRY, LogWriterMessage::Retry));
         }
         for shard in group.pinning {
-            if let Some(replica) = self.board.replica(shard) {
+            if let Some(replica) = self.board.shards().replica(shard) {
                 let _ = replica.cast(ReplicaMessage::Seal { let_go: group.over });
             }
         }
         if let Some(room) = group.room {
-            self.board.room().send_if_modified(|current| std::mem::replace(current, room) != room);
+            self.board.disk().set_space(room);
         }
     }
 }
@@ -361,4 +362,51 @@ fn commit(wal: &mut Wal, messages: Vec<LogWriterMessage>) -> Result<Group, Stora
         Space::ReserveOnly => Room::ReserveOnly,
     });
     Ok(group)
+}
+
+/// The latency and size of group commits, and the size of the WAL.
+#[derive(Debug)]
+pub struct WalMetrics {
+    fsync: DurationHistogram,
+    group_bytes: Histogram,
+    bytes: OptionalGauge,
+}
+
+impl MetricSet for WalMetrics {
+    fn register(metrics: &Metrics) -> Self {
+        // From 1 KiB to 16 MiB.
+        let group_bytes = Histogram::new(exponential_buckets(1_024.0, 2.0, 15));
+        metrics.insert("wal_group_bytes", "Bytes written by one group commit", group_bytes.clone());
+        Self {
+            fsync: metrics.add("wal_fsync_seconds", "Duration of one write and fdatasync of the WAL"),
+            group_bytes,
+            bytes: metrics.add("wal_bytes", "Total size of the WAL files"),
+        }
+    }
+}
+
+impl WalMetrics {
+/// Records a durable group commit, and the size of the WAL after it.
+    #[expect(clippy::cast_precision_loss, reason = "a histogram does not need exact sizes")]
+    fn wal_committed(&self, group_bytes: u64, took: Duration, wal_bytes: u64) {
+        self.fsync.observe(took);
+        self.group_bytes.observe(group_bytes as f64);
+        self.bytes.set(i64::try_from(wal_bytes).unwrap_or(i64::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::tests::assert_scraped;
+
+    #[test]
+    fn the_wal_size_is_exported_after_the_first_commit() {
+        let registry = Metrics::default();
+let metrics = registry.of::<WalMetrics>();
+let empty = registry.encode().unwrap();
+assert!(!empty.lines().any(|line| line.starts_with("millpond_wal_bytes")), "unexpected sample:\n{empty}");
+metrics.wal_committed(4_096, Duration::from_millis(2), 64 << 20);
+        assert_scraped(&registry, &["millpond_wal_fsync_seconds_count 1", "millpond_wal_bytes 67108864"]);
+    }
 }
