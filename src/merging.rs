@@ -1,15 +1,15 @@
-//! Which sealed segments of a shard become one: larger ones compress better, hold whole streams together, and are fewer.
+//! The compaction policy: chooses which adjacent segments of a shard to combine. Larger segments compress better, keep streams together,
+//! and need fewer files.
 //!
-//! The leader decides, as a pure function of what it is told, and a shard's log makes it what every replica does. Segments
-//! below a size are merged with their neighbours as soon as they reach it together: first to the lesser of two sizes, later
-//! to the greater. So every byte is written three times at most, once by its seal and by two merges, however the heads were
-//! cut. The large heads of a busy shard skip the first merge, which would gain little. Where nothing can be added any more to what
-//! lies between, it is merged as it is.
+//! The leader evaluates this pure function, and the Raft log replicates its choice. There are two tiers: small segments are compacted once
+//! they add up to the lower target size, and later again to the upper one. Each byte is therefore written at most three times, once by its
+//! seal and twice by compaction. The large segments of a busy shard skip the first tier, which would gain little. A run of segments that
+//! can no longer grow is compacted even if it is below the target.
 //!
-//! Retention drops whole segments. So only those are neighbours whose newest records lie in the same window of time: a day,
-//! or less where records are kept for a short time; and sizes are less where few bytes are kept. Windows lie fixed; one that
-//! began with its oldest segment would move with every merge. Late records do not matter, since the newest decides. Only
-//! where segments are too many by far do windows and sizes not count.
+//! Retention drops whole segments, so segments are combined only if their newest records are in the same time window. The window is a day,
+//! or less if the retention age is short. Likewise, the target sizes shrink if the retention size is small. Windows are aligned to fixed
+//! times, because one that started at its oldest segment would move with every compaction. Late records do not matter, since only the
+//! newest timestamp counts. Windows and targets are ignored only if a shard has far too many segments.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::entry::SegmentMeta;
 use crate::id::Offset;
 use crate::limits;
 
-/// Sizes that merges work towards.
+/// The thresholds for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sizes {
-    /// Raw bytes that a segment has after its first merge.
+    /// The target of the first tier, in raw bytes.
     pub first: u64,
-    /// Raw bytes at which a segment is left as it is.
+    /// The target of the second tier, in raw bytes. A segment of this size is not compacted further.
     pub full: u64,
-    /// Segments of one shard past which they are merged whatever else there is to do.
+    /// A shard with more segments than this is compacted even if the node is busy.
     pub segments: usize,
 }
 
@@ -34,27 +34,27 @@ impl Default for Sizes {
     }
 }
 
-/// When segments are merged.
+/// Decides which segments to compact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     sizes: Sizes,
-    /// In nanoseconds.
+    /// The length of a time window, in nanoseconds.
     window: i64,
 }
 
 impl Policy {
-    /// For records that are kept for a time and up to so many bytes of a shard, or for ever.
+    /// Creates a policy for the given retention age and retention size per shard. `None` means unlimited.
     #[must_use]
     pub fn new(sizes: Sizes, age: Option<Duration>, shard_bytes: Option<u64>) -> Self {
         let part = age.map_or(limits::MERGE_WINDOW, |age| age / limits::MERGES_KEPT);
         let window = part.min(limits::MERGE_WINDOW).as_nanos().max(1);
         let most = shard_bytes.map_or(u64::MAX, |bytes| bytes / u64::from(limits::MERGES_KEPT));
         let sizes = Sizes { first: sizes.first.min(most), full: sizes.full.min(most), ..sizes };
-        Self { sizes, window: i64::try_from(window).expect("at most a day") }
+        Self { sizes, window: i64::try_from(window).expect("a window is at most a day") }
     }
 
-    /// The first and the last offset of the segments to merge next; `None` where there are none. `segments` are those of a
-    /// shard, in the order of their offsets. While the node is `busy` they wait, unless they are too many.
+    /// Returns the first and last offset of the segments to compact next. `segments` must be in offset order. If the node is `busy`,
+    /// compaction waits unless there are too many segments.
     #[must_use]
     pub fn next(&self, segments: &[SegmentMeta], busy: bool) -> Option<(Offset, Offset)> {
         let many = segments.len() > self.sizes.segments;
@@ -69,7 +69,8 @@ impl Policy {
         Some((run.first()?.from, run.last()?.to))
     }
 
-    /// The oldest neighbours `below` a size that reach `size` together, or to which nothing can be added any more.
+    /// Returns the oldest run of adjacent segments that are each smaller than `below` and together reach `size` or the limit on inputs.
+    /// With `ends`, a run that can no longer grow also qualifies.
     fn run<'s>(&self, segments: &'s [SegmentMeta], below: u64, size: u64, ends: bool) -> Option<&'s [SegmentMeta]> {
         let window = |segment: &SegmentMeta| segment.max_timestamp.div_euclid(self.window);
         let neighbours =
@@ -92,7 +93,7 @@ impl Policy {
         })
     }
 
-    /// A few neighbours, those of the fewest bytes.
+    /// Returns the few adjacent segments with the smallest total size, unless even those are too large.
     fn least<'s>(&self, segments: &'s [SegmentMeta]) -> Option<&'s [SegmentMeta]> {
         let bytes = |run: &[SegmentMeta]| run.iter().map(|segment| segment.raw_bytes).sum::<u64>();
         let least = segments.windows(limits::MERGE_SEGMENTS_LEAST).min_by_key(|run| bytes(run))?;
@@ -113,7 +114,7 @@ mod tests {
         Policy::new(SIZES, None, None)
     }
 
-    /// Segments of so many raw bytes, and with a newest record of that hour.
+    /// Builds segments from pairs of raw size and hour of the newest record.
     fn segments(of: &[(u64, i64)]) -> Vec<SegmentMeta> {
         let meta = |(at, (raw_bytes, hour)): (u64, &(u64, i64))| SegmentMeta {
             from: Offset(at * 10),
@@ -128,28 +129,32 @@ mod tests {
         (0..).zip(of).map(meta).collect()
     }
 
-    /// The segments that are merged, by their places.
+    /// Returns the indexes of the first and last segment to compact.
     fn next(policy: &Policy, of: &[(u64, i64)], busy: bool) -> Option<(u64, u64)> {
         policy.next(&segments(of), busy).map(|(from, to)| (from.0 / 10, to.0 / 10))
     }
 
     #[test]
-    fn neighbours_are_merged_once_they_reach_a_size_together() {
+    fn adjacent_segments_are_compacted_once_they_reach_a_target_size() {
         let policy = policy();
         assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2)], false), None);
         assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], false), Some((0, 3)));
         assert_eq!(
             next(&policy, &[(40, 1), (40, 1), (16, 2), (16, 3)], false),
             None,
-            "large heads wait for the greater size"
+            "large segments skip the first tier"
         );
-        assert_eq!(next(&policy, &[(40, 1), (40, 1), (8, 2), (40, 3)], false), Some((0, 3)), "the greater size first");
+        assert_eq!(
+            next(&policy, &[(40, 1), (40, 1), (8, 2), (40, 3)], false),
+            Some((0, 3)),
+            "the second tier has priority"
+        );
         assert_eq!(next(&policy, &[(128, 1), (127, 1)], false), None);
-        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], true), None, "there is more to do");
+        assert_eq!(next(&policy, &[(8, 1), (8, 1), (8, 2), (8, 3), (8, 3)], true), None, "the node is busy");
     }
 
     #[test]
-    fn what_nothing_can_be_added_to_is_merged_as_it_is() {
+    fn a_run_that_cannot_grow_is_compacted_below_the_target() {
         let policy = policy();
         assert_eq!(next(&policy, &[(8, 1), (8, 23), (8, 24)], false), Some((0, 1)), "the day is over");
         assert_eq!(next(&policy, &[(200, 1), (8, 1), (8, 1), (200, 1)], false), Some((1, 2)));
@@ -157,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn where_records_are_kept_for_a_short_time_windows_are_shorter() {
+    fn a_short_retention_age_shortens_the_windows() {
         let kept = |hours: u64| Policy::new(SIZES, Some(Duration::from_secs(hours * 3_600)), None);
         let of = [(70, 1), (70, 2), (70, 9)];
         assert_eq!(next(&kept(999), &of, false), Some((0, 1)));
@@ -167,31 +172,31 @@ mod tests {
     }
 
     #[test]
-    fn where_few_bytes_are_kept_segments_stay_small() {
+    fn a_small_retention_size_keeps_segments_small() {
         let of = [(50, 1), (50, 1), (50, 1)];
         assert_eq!(next(&Policy::new(SIZES, None, Some(800)), &of, false), Some((0, 1)));
         assert_eq!(next(&Policy::new(SIZES, None, Some(80)), &of, false), None);
     }
 
     #[test]
-    fn where_segments_are_too_many_the_smallest_neighbours_are_merged_at_any_time() {
+    fn with_too_many_segments_the_smallest_are_compacted_even_when_busy() {
         let policy = Policy::new(Sizes { segments: 11, ..SIZES }, None, None);
         let mut of: Vec<(u64, i64)> = (0..12).map(|day| (if day < 3 { 9 } else { 2 }, 24 * day)).collect();
         assert_eq!(next(&policy, &of, true), Some((3, 2 + limits::MERGE_SEGMENTS_LEAST as u64)));
         of.pop();
         assert_eq!(next(&policy, &of, false), None);
         let large: Vec<(u64, i64)> = (0..12).map(|day| (200, 24 * day)).collect();
-        assert_eq!(next(&policy, &large, false), None, "they are as large as they get");
+        assert_eq!(next(&policy, &large, false), None, "the segments are already full size");
     }
 
     proptest! {
-        /// Whatever heads are cut, with whatever late records.
+        /// Holds for any sequence of head sizes and late records.
         #[test]
-        fn no_record_is_merged_more_than_twice_and_few_small_segments_stay(
+        fn no_record_is_compacted_more_than_twice_and_few_small_segments_remain(
             heads in prop::collection::vec((1_u64..60, 0_i64..4), 1..200),
         ) {
             let policy = policy();
-            // Per segment its size, its newest hour, and how often the most travelled of its records was merged.
+            // For each segment: its size, its newest hour, and the most times that any of its records was compacted.
             let mut held: Vec<(u64, i64, u32)> = Vec::new();
             for (at, (bytes, late)) in (0..).zip(&heads) {
                 held.push((*bytes, at / 4 - late, 0));

@@ -1,8 +1,7 @@
-//! What retention asks for: where the beginning of a shard is to be dropped, how old a record may be that comes in, and
-//! from when on the records of a stream are shown.
+//! The retention policy: which segments to drop from the start of a shard, how old an incoming record may be, and which records to hide
+//! from queries.
 //!
-//! It decides, as a pure function of what it is told; a shard's log makes a decision that of every replica. It does not
-//! know what time it is, who leads, or how files are removed.
+//! These are pure functions. The leader evaluates them, and the Raft log replicates a decision to drop segments.
 
 use std::time::Duration;
 
@@ -12,41 +11,39 @@ use crate::entry::SegmentMeta;
 use crate::id::Offset;
 use crate::matcher::Matcher;
 
-/// How long records are kept. By default for ever.
+/// How long records are kept. The default is forever.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// A segment whose newest record is older goes.
+    /// A segment is dropped once its newest record is older than this.
     pub age: Option<Duration>,
-    /// Past so many bytes of segments of one shard the oldest go; one copy counts.
+    /// The oldest segments are dropped once one replica of a shard exceeds this many bytes.
     pub shard_bytes: Option<u64>,
-    /// Streams whose records are shown for a shorter time.
+    /// Shorter retention for some streams, enforced by hiding records from queries.
     pub rules: Vec<Rule>,
 }
 
-/// How long the records of some streams are shown.
+/// A retention age for the streams that match a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Whose; `None`: everyone's.
+    /// `None` applies to all tenants.
     pub tenant: Option<String>,
-    /// Which streams.
     pub matchers: Vec<Matcher>,
-    /// How old a record may be that is shown.
+    /// Older records are hidden.
     pub age: Duration,
 }
 
-/// Records that are not shown, although they are there.
+/// A filter for records that are still stored but hidden from queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hidden {
-    /// Whose; `None`: everyone's.
+    /// `None` applies to all tenants.
     pub tenant: Option<String>,
-    /// Of which streams.
     pub matchers: Vec<Matcher>,
-    /// Those with earlier timestamps.
+    /// Records with an earlier timestamp are hidden.
     pub before: i64,
 }
 
 impl Hidden {
-    /// Everything but the streams that match all of these: whoever does not match one of them is hidden for good.
+    /// Returns filters that hide every stream except those that match all `matchers`.
     pub fn but(matchers: &[Matcher]) -> Vec<Self> {
         let hidden = |matcher: &Matcher| Self {
             tenant: None,
@@ -58,16 +55,17 @@ impl Hidden {
 }
 
 impl Policy {
-    /// Whether segments are ever dropped.
+    /// Returns true if the policy ever drops segments.
     pub fn drops(&self) -> bool {
         self.age.is_some() || self.shard_bytes.is_some()
     }
 
-    /// The first offset that stays, where something is to go: the oldest segments that are too old, and as many more as
-    /// exceed the bytes of a shard, but for the newest. Whole segments only; one that must stay keeps all after it, whatever
-    /// their age.
-    /// `segments` are those that are left, in the order of their offsets; `time` is shard time in milliseconds since the
-    /// Unix epoch.
+    /// Returns the first offset to keep, or `None` if nothing should be dropped.
+    ///
+    /// Segments are dropped oldest first while they are expired or the shard exceeds its size limit. The size limit never drops the newest
+    /// segment. A segment that is kept also keeps all later ones, whatever their age.
+    ///
+    /// `segments` are the remaining segments in offset order. `time` is shard time in milliseconds since the Unix epoch.
     pub fn first_to_stay<'s>(
         &self,
         segments: impl Iterator<Item = &'s SegmentMeta> + Clone,
@@ -90,13 +88,13 @@ impl Policy {
         first
     }
 
-    /// The oldest timestamp that is kept at a time, both in nanoseconds since the Unix epoch; `None` where none is too
-    /// old.
+    /// Returns the oldest timestamp that is retained at `now`, or `None` without an age limit. Both are in nanoseconds since the Unix
+    /// epoch.
     pub fn oldest(&self, now: i64) -> Option<i64> {
         self.age.map(|age| before(now, age))
     }
 
-    /// What is not shown at a time, in nanoseconds since the Unix epoch.
+    /// Returns the filters that the rules imply at `now`, in nanoseconds since the Unix epoch.
     pub fn hidden(&self, now: i64) -> Vec<Hidden> {
         let hidden = |Rule { tenant, matchers, age }: &Rule| Hidden {
             tenant: tenant.clone(),
@@ -137,23 +135,27 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_by_age_or_by_bytes_and_one_that_stays_keeps_those_behind_it() {
+    fn segments_are_dropped_oldest_first_by_age_or_size() {
         let segments =
             [segment(0, 10 * SECOND, 5), segment(1, 30 * SECOND, 5), segment(2, 20 * SECOND, 5), segment(3, 90, 5)];
         let first = |policy: Policy, time| policy.first_to_stay(segments.iter(), time).map(|first| first.0);
-        assert_eq!(first(policy(Some(20), None), 30_000), None, "exactly as old as may be");
+        assert_eq!(first(policy(Some(20), None), 30_000), None, "exactly at the age limit");
         assert_eq!(first(policy(Some(20), None), 30_001), Some(10));
         assert_eq!(first(policy(Some(20), None), 50_001), Some(40));
         assert_eq!(first(policy(None, Some(20)), u64::MAX), None);
         assert_eq!(first(policy(None, Some(19)), 0), Some(10));
         assert_eq!(first(policy(None, Some(9)), 0), Some(30));
-        assert_eq!(first(policy(None, Some(0)), 0), Some(30), "what came last is never too much");
-        assert_eq!(first(policy(Some(20), Some(14)), 30_001), Some(20), "what went by age counts for the bytes");
+        assert_eq!(first(policy(None, Some(0)), 0), Some(30), "the size limit never drops the newest segment");
+        assert_eq!(
+            first(policy(Some(20), Some(14)), 30_001),
+            Some(20),
+            "expired segments count towards the size reduction"
+        );
         assert_eq!(first(Policy::default(), u64::MAX), None);
     }
 
     #[test]
-    fn a_rule_hides_what_is_older_than_it_says() {
+    fn a_rule_hides_records_older_than_its_age() {
         let rule = Rule { tenant: None, matchers: Vec::new(), age: Duration::from_secs(5) };
         let policy = Policy { rules: vec![rule], ..policy(Some(60), None) };
         assert_eq!(policy.hidden(7 * SECOND)[0].before, 2 * SECOND);
@@ -163,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_dropped_is_too_old_or_too_much_and_what_stays_is_neither(
+        fn exactly_the_expired_or_excess_segments_are_dropped(
             held in prop::collection::vec((0_i64..40, 0_u64..9), 0..12),
             age in prop::option::of(0_u64..40), most in prop::option::of(0_u64..50), now in 0_u64..60,
         ) {
@@ -181,7 +183,7 @@ mod tests {
                 prop_assert!(last.max_timestamp < oldest || bytes(&left) + last.bytes > most);
             }
             let again = policy.first_to_stay(left.into_iter(), now * 1_000);
-            prop_assert_eq!(again, None, "a decision is made once");
+            prop_assert_eq!(again, None, "a second pass drops nothing");
         }
     }
 }

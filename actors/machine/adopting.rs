@@ -1,4 +1,4 @@
-//! Segments of blocks that the leader encoded. Nothing is written before all of them are proven.
+//! Builds a segment from blocks that the leader encoded. All blocks are verified before any is written.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use millpond::storage::segment::{Segment, SegmentWriter};
 use super::{Machine, MachineError};
 
 impl Machine {
-    /// The registered segment with this first and last offset.
+    /// Returns the registered segment with this first and last offset.
     pub fn segment(&self, (from, to): (Offset, Offset)) -> Option<Arc<Segment>> {
         let Self::Shard(machine) = self else { return None };
         let at = machine.segments.binary_search_by_key(&(from, to), |segment| (segment.meta().from, segment.meta().to));
@@ -19,10 +19,7 @@ impl Machine {
     }
 }
 
-/// Writes the segment of these offsets, if the blocks hold records of this digest; blocking.
-///
-/// # Errors
-/// What the disk or the proof says; nothing is to be registered then.
+/// Verifies the blocks against `offsets` and `digest`, then writes them as a segment. Blocking.
 pub fn adopt(
     disk: &dyn Disk,
     shard: ShardId,

@@ -1,4 +1,4 @@
-//! Merges: which segments of a shard should become one, and how that one is written.
+//! Looks up the input segments of a compaction and writes its output.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use super::sealing::SealWork;
 use super::{Machine, MachineError};
 
 impl Machine {
-    /// The segment that holds this record could not be read to be merged.
+    /// Excludes the segment that contains `offset` from compaction until it is repaired.
     pub fn cannot_merge(&mut self, offset: Offset) {
         let Self::Shard(machine) = self else { return };
         let holds = |segment: &&Arc<Segment>| segment.meta().from <= offset && offset <= segment.meta().to;
         machine.unreadable.extend(machine.segments.iter().find(holds).map(|segment| segment.meta().from));
     }
 
-    /// The segments that a seal asks to be merged. `None` where it asks for none, they are one already, or one of them cannot
-    /// be read: then they stay as they are.
+    /// Returns the segments that a seal compacts. Returns `None` if it requests no compaction, if its range does not match two or more
+    /// whole segments, or if one of them is unreadable.
     pub fn to_merge(&self, work: &SealWork) -> Option<Vec<Arc<Segment>>> {
         let (Self::Shard(machine), SealWork::Shard(job)) = (self, work) else { return None };
         let within = segments_within(&machine.segments, job.merge()?, |segment| segment.meta())?;
@@ -29,10 +29,10 @@ impl Machine {
     }
 }
 
-/// Writes one segment of the records of several and proves it; blocking. Those stay as they are.
+/// Writes the records of several segments to a new one and verifies it. The inputs are not changed. Blocking.
 ///
 /// # Errors
-/// What the disk or the proof says; nothing is to be registered then, and nothing is left of it.
+/// Fails on a disk or verification error, and removes the unfinished file.
 pub fn merge(disk: &Arc<dyn Disk>, shard: ShardId, segments: &[Arc<Segment>]) -> Result<Arc<Segment>, MachineError> {
     let of: Vec<_> = segments.iter().map(|segment| (*segment.meta(), segment.blocks().len())).collect();
     let from = of.first().map_or(Offset(0), |(first, _)| first.from);

@@ -1,4 +1,4 @@
-//! The state of the metadata group, as a replica's log drives it.
+//! The state machine of the metadata group.
 
 use std::sync::Arc;
 
@@ -12,13 +12,12 @@ use millpond::storage::snapshot;
 use super::restoring::Origin;
 use super::{Applied, MachineError};
 
-/// The metadata group's state.
 #[derive(Debug)]
 pub struct MetadataMachine {
     cluster: Arc<Cluster>,
     pub(super) applied: Position,
     pub(super) sealed: Index,
-    /// A newer snapshot than the one that was read is damaged.
+    /// True if a snapshot newer than the restored one is corrupt.
     pub(super) damaged: bool,
 }
 
@@ -27,7 +26,7 @@ impl MetadataMachine {
         let latest = snapshot::latest_metadata(&**disk)?;
         let damaged = !latest.damaged.is_empty();
         for (index, error) in latest.damaged {
-            tracing::warn!(name: "snapshot_corrupt", index = index.0, %error, "a snapshot of the metadata group is damaged and left aside");
+            tracing::warn!(name: "snapshot_corrupt", index = index.0, %error, "skipping a corrupt snapshot of the metadata group");
         }
         let Some(stored) = latest.newest else {
             return Ok((
@@ -40,7 +39,7 @@ impl MetadataMachine {
         Ok((Self { cluster, applied: stored.position, sealed: index, damaged }, Some(origin)))
     }
 
-    /// The state as restored or last applied.
+    /// Returns the cluster state as of the last applied entry.
     pub fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
@@ -51,33 +50,35 @@ impl MetadataMachine {
         self.applied = position;
         self.cluster = Arc::new(cluster);
         match &outcome {
-            cluster::Applied::Refused { why } => tracing::info!(%why, "a command of the metadata group was refused"),
+            cluster::Applied::Refused { why } => tracing::info!(%why, "metadata command refused"),
             cluster::Applied::Formed { cluster } => {
-                tracing::info!(name: "cluster_formed", %cluster, "the cluster is formed")
+                tracing::info!(name: "cluster_formed", %cluster, "cluster formed")
             }
-            cluster::Applied::Placed { epoch } => tracing::info!(epoch = epoch.0, "the shards are placed"),
+            cluster::Applied::Placed { epoch } => tracing::info!(epoch = epoch.0, "shards placed on nodes"),
             cluster::Applied::Began { begun } => {
-                tracing::info!(name: "move_started", id = %begun.id, shard = %begun.shard, why = %begun.why, "a move began")
+                tracing::info!(name: "move_started", id = %begun.id, shard = %begun.shard, why = %begun.why, "replica move started")
             }
             cluster::Applied::Ended { ended, .. } => {
-                tracing::info!(name: "move_completed", id = %ended.id, shard = %ended.shard, "a move ended")
+                tracing::info!(name: "move_completed", id = %ended.id, shard = %ended.shard, "replica move completed")
             }
             cluster::Applied::Confirmed { confirmed } => {
-                tracing::info!(id = %confirmed.id, shard = %confirmed.shard, "a move is confirmed");
+                tracing::info!(id = %confirmed.id, shard = %confirmed.shard, "replica move confirmed");
             }
             cluster::Applied::Widened { widened } => {
-                tracing::info!(id = %widened.id, shard = %widened.shard, "a dead replica goes with a move");
+                tracing::info!(id = %widened.id, shard = %widened.shard, "replica move extended to also remove a dead replica");
             }
             cluster::Applied::Cancelled { cancelled } => {
-                tracing::info!(name: "move_cancelled", id = %cancelled.id, shard = %cancelled.shard, "a move was given up");
+                tracing::info!(name: "move_cancelled", id = %cancelled.id, shard = %cancelled.shard, "replica move cancelled");
             }
             cluster::Applied::NodeChanged { node, state } => {
-                tracing::info!(name: "node_state_changed", %node, %state, "a node changed")
+                tracing::info!(name: "node_state_changed", %node, %state, "node state changed")
             }
-            cluster::Applied::StoreReplaced { node, lost } => tracing::info!(%node, lost, "a node has another store"),
-            cluster::Applied::ReplicationSet { copies } => tracing::info!(copies, "the number of copies was set"),
-            cluster::Applied::LevelRaised { level } => tracing::info!(%level, "the level of the cluster was raised"),
-            cluster::Applied::AccessChanged => tracing::info!("tokens or limits of tenants were changed"),
+            cluster::Applied::StoreReplaced { node, lost } => {
+                tracing::info!(%node, lost, "node data directory replaced")
+            }
+            cluster::Applied::ReplicationSet { copies } => tracing::info!(copies, "replication factor set"),
+            cluster::Applied::LevelRaised { level } => tracing::info!(%level, "cluster version raised"),
+            cluster::Applied::AccessChanged => tracing::info!("tokens or tenant limits changed"),
             cluster::Applied::Nothing => {}
         }
         Ok(Applied::Cluster { cluster: Arc::clone(&self.cluster), outcome })

@@ -1,6 +1,6 @@
-//! The state that a replica's log drives: the records of a shard, or the state of the metadata group.
+//! The replicated state machine of a replica: a shard's records, or the state of the metadata group.
 //!
-//! A machine is restored from its snapshot and segments, then fed entry by entry. It knows no consensus: it is told what is committed.
+//! It is restored from its snapshot and segments, then applies committed entries one at a time. It has no knowledge of Raft.
 
 mod adopting;
 mod merging;
@@ -34,28 +34,23 @@ pub use self::restoring::Origin;
 pub use self::retaining::Dropped;
 pub use self::sealing::{SealWork, Written};
 
-/// Why a machine cannot be restored or go on.
+/// An error while restoring, applying or persisting the state machine.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    /// A snapshot cannot be read or written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A segment cannot be read or written.
     #[error(transparent)]
     Segment(#[from] SegmentError),
-    /// The shard's state and what is applied to it do not fit.
     #[error(transparent)]
     Shard(#[from] ShardError),
-    /// The metadata group's state cannot be read.
     #[error(transparent)]
     Cluster(#[from] cluster::ClusterError),
-    /// A snapshot does not say who the members of its group were.
+    /// A snapshot's group membership cannot be decoded.
     #[error(transparent)]
     Members(#[from] MembersError),
 }
 
 impl MachineError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Snapshot(error) => error.class(),
@@ -66,7 +61,7 @@ impl MachineError {
         }
     }
 
-    /// A record of the segment that is damaged, where that is what went wrong.
+    /// If the error is a damaged segment, returns the offset of one of its records.
     pub fn damaged(&self) -> Option<Offset> {
         match self {
             Self::Segment(SegmentError::DamagedBlock { range, .. } | SegmentError::Lost { range, .. }) => {
@@ -77,31 +72,28 @@ impl MachineError {
     }
 }
 
-/// What became of one entry.
+/// The result of applying one entry.
 #[derive(Debug)]
 pub enum Applied {
-    /// A batch: one verdict per part.
+    /// A batch was applied. Has one result per sub-batch.
     Verdicts(Vec<Verdict>),
     /// The head was cut, and must be written as a segment and a snapshot.
     Seal(Arc<SealJob>),
-    /// An entry of the metadata group: the cluster is another, or has at least seen one more.
+    /// An entry of the metadata group was applied.
     Cluster {
-        /// It.
+        /// The state after the entry.
         cluster: Arc<Cluster>,
-        /// What became of the command.
         outcome: cluster::Applied,
     },
-    /// Nothing changed.
+    /// The entry needs no response and no further work.
     Nothing,
 }
 
-/// The state that a replica's log drives.
+/// The state machine that a replica's Raft log is applied to.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "one for each replica, and behind a box there")]
+#[expect(clippy::large_enum_variant, reason = "there is one per replica, and it is boxed")]
 pub enum Machine {
-    /// The records of a shard.
     Shard(ShardMachine),
-    /// The state of the metadata group.
     Metadata(MetadataMachine),
 }
 
@@ -109,23 +101,23 @@ pub enum Machine {
 #[derive(Debug)]
 pub struct ShardMachine {
     shard: Shard,
-    /// In the order of their offsets, also those that are dropped and still named by the newest snapshot.
+    /// In offset order. Includes dropped segments that the newest snapshot still lists.
     segments: Vec<Arc<Segment>>,
     sealed: Index,
     dropped: Dropped,
-    /// Segments whose records came back in another one. Their files go once a snapshot names that one.
+    /// Offset ranges of segments that a repair replaced. Their files are deleted once a snapshot lists the replacement.
     replaced: BTreeSet<(Offset, Offset)>,
-    /// Where segments begin that a merge could not read. They are left out until they are repaired.
+    /// First offsets of segments that a compaction could not read. Compaction skips them until they are repaired.
     unreadable: BTreeSet<Offset>,
-    /// A newer snapshot than the one that was read is damaged.
+    /// True if a snapshot newer than the restored one is corrupt.
     damaged: bool,
 }
 
 impl Machine {
-    /// Reads the newest snapshot and opens the segments it names; blocking. Without a snapshot it is new.
+    /// Reads the newest snapshot and opens its segments, or starts empty if there is no snapshot. Blocking.
     ///
     /// # Errors
-    /// What is damaged or missing. The caller shows it and tries again: nothing is served meanwhile.
+    /// Fails if required data is corrupt or missing. The replica serves nothing until a retry succeeds.
     pub fn restore(disk: &Arc<dyn Disk>, shard: ShardId) -> Result<(Self, Option<Origin>), MachineError> {
         if shard == ShardId::METADATA {
             let (machine, origin) = MetadataMachine::restore(disk)?;
@@ -135,7 +127,7 @@ impl Machine {
         Ok((Self::Shard(machine), origin))
     }
 
-    /// The last entry applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> Index {
         match self {
             Self::Shard(machine) => machine.shard.applied(),
@@ -169,7 +161,7 @@ impl Machine {
         machine.segments.iter().map(status).collect()
     }
 
-    /// Everything through it is in registered segments and in a snapshot.
+    /// Returns the index of the last entry covered by a durable snapshot and its segments.
     pub fn sealed(&self) -> Index {
         match self {
             Self::Shard(machine) => machine.sealed,
@@ -177,7 +169,7 @@ impl Machine {
         }
     }
 
-    /// Whether a newer snapshot than the one it was restored from is damaged: the log may not reach back to this one.
+    /// Returns true if a snapshot newer than the restored one is corrupt. The Raft log may then start after the restored snapshot.
     pub fn is_from_before_damage(&self) -> bool {
         match self {
             Self::Shard(machine) => machine.damaged,
@@ -185,7 +177,7 @@ impl Machine {
         }
     }
 
-    /// The offset that the next record gets.
+    /// Returns the offset of the next record to be stored.
     pub fn next_offset(&self) -> Offset {
         match self {
             Self::Shard(machine) => machine.shard.next_offset(),
@@ -193,7 +185,7 @@ impl Machine {
         }
     }
 
-    /// What the applied records take that are in no registered segment.
+    /// Returns the size of the applied records that are not yet in a registered segment.
     pub fn head(&self) -> Taken {
         match self {
             Self::Shard(machine) => machine.shard.head(),
@@ -201,7 +193,7 @@ impl Machine {
         }
     }
 
-    /// What those of them take that no seal has cut yet.
+    /// Returns the size of the records that no seal has cut yet.
     pub fn unsealed(&self) -> Taken {
         match self {
             Self::Shard(machine) => machine.shard.unsealed(),
@@ -209,7 +201,7 @@ impl Machine {
         }
     }
 
-    /// How many idempotency keys are remembered, and what they take in memory.
+    /// Returns the number of idempotency keys and their memory use in bytes.
     pub fn keys(&self) -> (u64, u64) {
         match self {
             Self::Shard(machine) => (machine.shard.keys() as u64, machine.shard.keys_memory()),
@@ -217,7 +209,7 @@ impl Machine {
         }
     }
 
-    /// The bytes of every entry through this one are of no use to the state.
+    /// Returns the last entry whose payload the head no longer references.
     pub fn joined(&self) -> Index {
         match self {
             Self::Shard(machine) => machine.shard.joined(),
@@ -225,7 +217,7 @@ impl Machine {
         }
     }
 
-    /// Registered segments.
+    /// Returns the number of registered segments.
     pub fn segments(&self) -> usize {
         match self {
             Self::Shard(machine) => machine.segments.len(),
@@ -233,7 +225,7 @@ impl Machine {
         }
     }
 
-    /// Bytes of the registered segments' files.
+    /// Returns the total file size of the registered segments.
     pub fn segment_bytes(&self) -> u64 {
         match self {
             Self::Shard(machine) => machine.segments.iter().map(|segment| segment.meta().bytes).sum(),
@@ -241,7 +233,7 @@ impl Machine {
         }
     }
 
-    /// What the shard holds now; `None` for the metadata group, which holds no records.
+    /// Returns a read view of the shard, or `None` for the metadata group, which has no records.
     pub fn view(&self) -> Option<View> {
         let Self::Shard(machine) = self else { return None };
         let first = machine.shard.first_offset();
@@ -262,7 +254,7 @@ impl Machine {
         }
     }
 
-    /// Writes shard time into a command before it is proposed: the leader's clock, in nanoseconds, never backwards.
+    /// Writes shard time into a command before it is proposed. `now` is the leader's clock in nanoseconds. Shard time never decreases.
     pub fn stamp(&self, payload: Bytes, now: i64) -> Bytes {
         match self {
             Self::Shard(machine) if payload.len() >= Command::BATCH_OVERHEAD => {
@@ -276,7 +268,7 @@ impl Machine {
     /// Applies a committed entry.
     ///
     /// # Errors
-    /// The entry cannot follow on what was applied, or this version cannot read it: the replica must stop.
+    /// Fails if the entry is out of order or this build cannot read it. The replica must then stop.
     pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<Applied, MachineError> {
         match self {
             Self::Shard(machine) => Ok(match machine.shard.apply(index, term, payload)? {
@@ -291,12 +283,12 @@ impl Machine {
 }
 
 impl ShardMachine {
-    /// A segment that holds no labels which the shard holds already: thousands of segments name the same streams.
+    /// Returns the segment with its label sets shared with the shard. This saves memory, as thousands of segments have the same streams.
     fn share(&self, segment: &Segment) -> Arc<Segment> {
         Arc::new(segment.share_streams(self.shard.known(segment.streams())))
     }
 
-    /// The segments that retention has left.
+    /// Returns the segments that retention has not dropped.
     fn left(&self) -> impl Iterator<Item = &Arc<Segment>> + Clone {
         let first = self.shard.first_offset();
         self.segments[self.segments.partition_point(|segment| segment.meta().to < first)..].iter()

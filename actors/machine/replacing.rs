@@ -1,4 +1,4 @@
-//! Segments that take the place of others: merged here, or repaired from other nodes.
+//! Replaces registered segments after a compaction or a repair.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use millpond::storage::segment::Segment;
 use super::Machine;
 
 impl Machine {
-    /// Serves records from the files that hold them now; those of no registered segments are left out.
+    /// Replaces the registered segments that cover the same offsets as `by`. Does nothing if no run of segments matches exactly.
     pub fn replace(&mut self, by: &[Arc<Segment>]) {
         let Self::Shard(machine) = self else { return };
         let shared: Vec<_> = by.iter().map(|segment| machine.share(segment)).collect();
@@ -21,8 +21,8 @@ impl Machine {
     }
 }
 
-/// Puts segments in the place of those that hold their records, and tells which of them are no longer there. Where none hold
-/// exactly these, nothing changes.
+/// Replaces the segments that cover exactly the offsets of `by`, and returns the offset ranges that no longer exist as a segment. Does
+/// nothing if there is no exact match.
 pub(super) fn put(segments: &mut Vec<Arc<Segment>>, by: &[Arc<Segment>]) -> BTreeSet<(Offset, Offset)> {
     let (Some(first), Some(last)) = (by.first(), by.last()) else { return BTreeSet::new() };
     let offsets = (first.meta().from, last.meta().to);

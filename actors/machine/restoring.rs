@@ -1,4 +1,4 @@
-//! How a shard's machine is restored from the newest snapshot that can be read, and the segments that it names.
+//! Restores a shard's state machine from the newest readable snapshot and its segments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use millpond::storage::{segment, snapshot};
 
 use super::{Dropped, MachineError, ShardMachine};
 
-/// The snapshot that a machine was restored from.
+/// The snapshot that a state machine was restored from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The last entry in it.
+    /// The last entry that the snapshot covers.
     pub position: Position,
-    /// The members of the group as of it.
+    /// The group's members at that entry.
     pub members: Members,
 }
 
@@ -31,10 +31,10 @@ impl Origin {
 impl ShardMachine {
     pub(super) fn restore(disk: &Arc<dyn Disk>, shard: ShardId) -> Result<(Self, Option<Origin>), MachineError> {
         let latest = snapshot::latest(&**disk, shard)?;
-        // A damaged snapshot may name segments that no other does: nothing is cleared away before it is repaired.
+        // A corrupt snapshot may be the only one that lists some segments, so no file is deleted until it is repaired.
         let whole = latest.damaged.is_empty();
         for (index, error) in latest.damaged {
-            tracing::warn!(name: "snapshot_corrupt", %shard, index = index.0, %error, "a snapshot is damaged and left aside");
+            tracing::warn!(name: "snapshot_corrupt", %shard, index = index.0, %error, "skipping a corrupt snapshot");
         }
         let Some(stored) = latest.newest else {
             if whole {
@@ -58,11 +58,11 @@ impl ShardMachine {
         let restored = Shard::restore(&snapshot, ShardOptions::default())?;
         let mut machine = Self { shard: restored, segments, sealed, dropped, replaced, unreadable, damaged: !whole };
         for meta in &snapshot.segments {
-            // A damaged segment fails the reads that need it until it is repaired, and nothing else.
+            // A damaged segment fails only the reads that need it, until it is repaired.
             let segment = match repair::open(&**disk, shard, meta)? {
                 Opened::Readable(segment) => segment,
                 Opened::Lost(segment, damage) => {
-                    tracing::warn!(%shard, file = %damage.file, error = %damage, "a segment cannot be opened");
+                    tracing::warn!(%shard, file = %damage.file, error = %damage, "cannot open a segment; reads of it fail until it is repaired");
                     segment
                 }
             };

@@ -1,20 +1,19 @@
-//! Retention: which segments the log should drop, and what of them is gone.
+//! Unregisters the segments that retention dropped, and counts them.
 
 use millpond::id::Offset;
 
 use super::{Machine, ShardMachine};
 
-/// Segments that retention removed.
+/// Totals of the segments that retention removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dropped {
-    /// How many.
     pub segments: u64,
-    /// Bytes of their files.
+    /// Total file size.
     pub bytes: u64,
 }
 
 impl Machine {
-    /// The lowest offset that retention has left.
+    /// Returns the lowest offset that retention has not dropped.
     pub fn first_offset(&self) -> Offset {
         match self {
             Self::Shard(machine) => machine.shard.first_offset(),
@@ -22,7 +21,7 @@ impl Machine {
         }
     }
 
-    /// What retention has removed since this machine was restored.
+    /// Returns the totals since the state machine was restored.
     pub fn dropped(&self) -> Dropped {
         match self {
             Self::Shard(machine) => machine.dropped,

@@ -1,4 +1,4 @@
-//! Seals: what a sealer and a snapshotter write, and what the machine makes of it once it is durable.
+//! Writes the segment and the snapshot of a seal, and registers them once they are durable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,22 +14,21 @@ use millpond::storage::snapshot::{self, StoredMetadata};
 use super::replacing::put;
 use super::{Dropped, Machine, MachineError};
 
-/// What a sealer and a snapshotter need, immutable.
+/// The immutable input of the sealer and the snapshotter.
 #[derive(Debug)]
 pub enum SealWork {
-    /// A shard's head was cut.
+    /// A shard's head and state at the seal entry.
     Shard(Arc<SealJob>),
-    /// The metadata group's state is to be kept.
+    /// The metadata group's state, which needs only a snapshot.
     Metadata {
-        /// The last entry in it.
+        /// The last entry applied to `cluster`.
         position: Position,
-        /// The state.
         cluster: Arc<Cluster>,
     },
 }
 
 impl SealWork {
-    /// The last entry it covers.
+    /// Returns the last entry that the seal covers.
     pub fn through(&self) -> Index {
         match self {
             Self::Shard(job) => job.position().index,
@@ -37,7 +36,6 @@ impl SealWork {
         }
     }
 
-    /// Whose.
     pub fn shard(&self) -> ShardId {
         match self {
             Self::Shard(job) => job.shard(),
@@ -45,17 +43,17 @@ impl SealWork {
         }
     }
 
-    /// The first and last offset of the head that it cut.
+    /// Returns the first and last offset of the records that the seal cut.
     pub fn head(&self) -> Option<(Offset, Offset)> {
         if let Self::Shard(job) = self { job.offsets() } else { None }
     }
 
-    /// The same of the older segments that it asks to be merged.
+    /// Returns the first and last offset of the older segments to compact.
     pub fn merge(&self) -> Option<(Offset, Offset)> {
         if let Self::Shard(job) = self { job.merge() } else { None }
     }
 
-    /// The lowest offset that retention had left as of it.
+    /// Returns the lowest offset that retention had not dropped at the seal.
     pub fn first_offset(&self) -> Offset {
         match self {
             Self::Shard(job) => job.first_offset(),
@@ -63,10 +61,7 @@ impl SealWork {
         }
     }
 
-    /// Writes the segment and proves it; blocking.
-    ///
-    /// # Errors
-    /// What the disk or the proof says; nothing of it is registered then.
+    /// Encodes, verifies and writes the segment. Blocking.
     pub fn write_segment(&self, disk: &Arc<dyn Disk>) -> Result<Written, MachineError> {
         let Self::Shard(job) = self else { return Ok(Written::default()) };
         let Some((from, _)) = job.offsets() else { return Ok(Written::default()) };
@@ -80,10 +75,7 @@ impl SealWork {
         Ok(Written { segment: Some(Arc::new(segment)), merged: None })
     }
 
-    /// Writes the snapshot with the members as of it, durable when it returns; blocking.
-    ///
-    /// # Errors
-    /// What the disk says.
+    /// Writes the snapshot durably and deletes older ones. `members` is the membership at the seal. Blocking.
     pub fn write_snapshot(
         &self,
         disk: &Arc<dyn Disk>,
@@ -106,32 +98,31 @@ impl SealWork {
     }
 }
 
-/// What a sealer wrote.
+/// The segments that the sealer wrote for one seal.
 #[derive(Clone, Debug, Default)]
 pub struct Written {
-    /// The head; nothing where no record came since the last seal.
+    /// The sealed head, or `None` if no record arrived since the previous seal.
     segment: Option<Arc<Segment>>,
-    /// What older segments became, where the seal asks for it and it could be done.
+    /// The compaction output, if the seal requested a compaction and it succeeded.
     merged: Option<Arc<Segment>>,
 }
 
 impl Written {
-    /// A head that became this segment.
     pub fn of(segment: Arc<Segment>) -> Self {
         Self { segment: Some(segment), merged: None }
     }
 
-    /// What the head became.
+    /// Returns the segment that the head was written to.
     pub fn head(&self) -> Option<&Arc<Segment>> {
         self.segment.as_ref()
     }
 
-    /// Bytes of the records as users sent them.
+    /// Returns the uncompressed size of the sealed records.
     pub fn raw_bytes(&self) -> u64 {
         self.segment.as_ref().map_or(0, |segment| segment.meta().raw_bytes)
     }
 
-    /// Bytes of the file.
+    /// Returns the file size of the head's segment.
     pub fn bytes(&self) -> u64 {
         self.segment.as_ref().map_or(0, |segment| segment.meta().bytes)
     }
@@ -151,7 +142,6 @@ impl Written {
         );
     }
 
-    /// Older segments became one.
     pub fn has_merged(&mut self, merged: Arc<Segment>) {
         self.merged = Some(merged);
     }
@@ -164,8 +154,8 @@ impl Machine {
         Some(SealWork::Metadata { position: machine.applied, cluster: Arc::clone(machine.cluster()) })
     }
 
-    /// Every registered segment and the one just written, and those whose files may go once a snapshot says so, as what they
-    /// held is in others.
+    /// Returns the segment list for the next snapshot, including the newly written segments. Also returns the ranges of replaced segments,
+    /// whose files may be deleted once that snapshot is durable.
     pub fn manifest(&mut self, written: Option<&Written>) -> (Vec<SegmentMeta>, BTreeSet<(Offset, Offset)>) {
         let Self::Shard(machine) = self else { return (Vec::new(), BTreeSet::new()) };
         let (mut segments, mut replaced) = (machine.segments.clone(), std::mem::take(&mut machine.replaced));
@@ -176,8 +166,8 @@ impl Machine {
         (segments.iter().map(|segment| *segment.meta()).collect(), replaced)
     }
 
-    /// A seal's snapshot is durable: its records leave the head, its segment is served. What retention had ended as of the
-    /// seal is not known any more; it is returned.
+    /// Completes a seal whose snapshot is durable: serves its segments and removes its records from the head. Also unregisters the segments
+    /// that had expired at the seal, and returns their totals.
     pub fn register(&mut self, work: &SealWork, written: Option<Written>) -> Dropped {
         let (shard, through) = (work.shard(), work.through());
         assert!(self.sealed() < through, "{shard}: the seal at entry {through} is not newer than the last snapshot");

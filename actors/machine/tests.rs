@@ -1,3 +1,5 @@
+//! Tests of sealing, compaction and retention in the state machine, on a simulated disk.
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -20,12 +22,12 @@ use super::*;
 const SHARD: ShardId = ShardId(2);
 const SECOND: i64 = 1_000_000_000;
 
-/// One replica, and the seals that it has not carried out yet.
+/// A replica and its pending seals.
 struct Replica {
     disk: Arc<dyn Disk>,
     machine: Machine,
     seals: VecDeque<Arc<SealWork>>,
-    /// The damage that kept segments from being merged.
+    /// An offset in the damaged segment that made a compaction fail.
     unmerged: Option<Offset>,
 }
 
@@ -40,7 +42,7 @@ impl Replica {
         Self { disk, machine, seals: VecDeque::new(), unmerged: None }
     }
 
-    /// Applies what it has not applied yet.
+    /// Applies the entries that are not yet applied.
     fn follow(&mut self, log: &[Bytes]) {
         let applied = usize::try_from(self.machine.applied().0).unwrap();
         for (index, payload) in (1..).zip(log).skip(applied) {
@@ -56,7 +58,7 @@ impl Replica {
         }
     }
 
-    /// As the actors do, step by step; what a merge comes to is told and changes nothing else.
+    /// Runs the stages of a seal as the actors do. A failed compaction is recorded and does not fail the seal.
     fn carry_out(&mut self, work: &SealWork) -> Result<(), MachineError> {
         let mut written = work.write_segment(&self.disk)?;
         if let Some(segments) = self.machine.to_merge(work) {
@@ -90,7 +92,7 @@ impl Replica {
         self.machine.progress(true, Term(1)).needs_seal_to_delete(&self.machine.segment_statuses())
     }
 
-    /// The offsets that a query finds.
+    /// Returns the offsets that a query finds.
     fn found(&self) -> Vec<u64> {
         let want = Want::Offsets(OffsetQuery { logs: None, from: None, limit: 99 });
         let request = ShardRequest { tenant: None, want, hidden: Vec::new(), tenant_label: false };
@@ -142,7 +144,7 @@ fn replicas_that_seal_at_different_times_drop_the_same_and_remove_the_same_files
     for replica in [&mut prompt, &mut late, &mut restarted] {
         replica.follow(&log);
         assert_eq!((replica.machine.first_offset(), replica.found()), (Offset(1), vec![1, 2]));
-        assert!(!replica.needs_seal_to_delete(), "the record that came will bring one");
+        assert!(!replica.needs_seal_to_delete(), "the new record will trigger a seal");
     }
     log.push(seal());
     for replica in [&mut prompt, &mut late, &mut restarted] {
@@ -176,7 +178,7 @@ fn merging_seal(from: u64, to: u64) -> Bytes {
     Command::stamp(Command::encode_merging_seal(Index(0), Some((Offset(from), Offset(to)))), 0)
 }
 
-/// Four records in a segment each, the first three of which are merged with the seal of the fourth.
+/// Returns a log that seals four records into one segment each. The last seal also compacts the first three.
 fn merging_log() -> Vec<Bytes> {
     let seal = || Command::stamp(Command::encode_seal(Index(0)), 0);
     let mut log: Vec<Bytes> = (0..3).flat_map(|key| [batch(key, 9 - i64::try_from(key).unwrap()), seal()]).collect();
@@ -185,7 +187,7 @@ fn merging_log() -> Vec<Bytes> {
 }
 
 #[test]
-fn replicas_that_merge_at_different_times_hold_the_same_in_the_same_files() {
+fn replicas_that_compact_at_different_times_end_with_the_same_files() {
     let log = merging_log();
     let (mut prompt, mut late, mut restarted) = (Replica::new(1), Replica::new(2), Replica::new(3));
     for end in 1..=log.len() {
@@ -206,7 +208,7 @@ fn replicas_that_merge_at_different_times_hold_the_same_in_the_same_files() {
 }
 
 #[test]
-fn segments_of_one_stream_hold_its_labels_once() {
+fn segments_of_one_stream_share_its_labels() {
     let log = merging_log();
     let mut replica = Replica::new(1);
     let held = |replica: &Replica| {
@@ -226,7 +228,7 @@ fn segments_of_one_stream_hold_its_labels_once() {
 }
 
 #[test]
-fn what_is_one_segment_already_or_reaches_beyond_some_stays_as_it_is() {
+fn compaction_skips_a_range_that_is_one_segment_or_splits_a_segment() {
     let mut log = merging_log();
     log.extend([merging_seal(0, 2), merging_seal(1, 3), merging_seal(0, 3)]);
     let mut replica = Replica::new(1);
@@ -239,7 +241,7 @@ fn what_is_one_segment_already_or_reaches_beyond_some_stays_as_it_is() {
 }
 
 #[test]
-fn power_that_goes_at_any_moment_of_a_merge_costs_nothing() {
+fn power_loss_at_any_point_of_a_compaction_loses_nothing() {
     let log = merging_log();
     for (seed, after) in (0..).zip(0..60) {
         let disk = LossyDisk::new(seed);
@@ -256,12 +258,12 @@ fn power_that_goes_at_any_moment_of_a_merge_costs_nothing() {
         assert_eq!(replica.found(), [0, 1, 2, 3], "after {after} operations");
         replica.carry_out_seals();
         assert_eq!(replica.segments(), [name(0, 2), name(3, 3)], "after {after} operations");
-        assert!(done || after < 59, "it takes fewer operations");
+        assert!(done || after < 59, "the last run must finish before the power loss");
     }
 }
 
 #[test]
-fn a_replica_with_a_damaged_segment_seals_all_the_same_and_keeps_what_is_whole() {
+fn a_damaged_segment_skips_compaction_but_not_the_seal() {
     let (log, disk) = (merging_log(), LossyDisk::new(1));
     let mut replica = Replica::on(&disk);
     replica.follow(&log[..log.len() - 1]);
@@ -279,22 +281,22 @@ fn a_replica_with_a_damaged_segment_seals_all_the_same_and_keeps_what_is_whole()
     };
     assert_eq!(next(&replica.machine), Some((Offset(0), Offset(1))));
     replica.machine.cannot_merge(Offset(1));
-    assert_eq!(next(&replica.machine), Some((Offset(2), Offset(3))), "the others go on");
-    let Machine::Shard(machine) = &replica.machine else { panic!("a shard's") };
+    assert_eq!(next(&replica.machine), Some((Offset(2), Offset(3))), "the other segments are still compacted");
+    let Machine::Shard(machine) = &replica.machine else { panic!("expected a shard") };
     let repaired = Arc::clone(&machine.segments[1]);
     replica.machine.replace(&[repaired]);
     assert_eq!(next(&replica.machine), Some((Offset(0), Offset(1))));
 }
 
 #[test]
-fn what_another_replica_merged_is_served_in_the_place_of_what_it_holds() {
+fn a_repair_replaces_the_segments_that_cover_the_same_offsets() {
     let (log, mut fine, mut coarse) = (merging_log(), Replica::new(1), Replica::new(2));
     coarse.follow(&log);
     coarse.carry_out_seals();
     fine.follow(&log[..log.len() - 1]);
     fine.carry_out_seals();
     let segments = |replica: &Replica| {
-        let Machine::Shard(machine) = &replica.machine else { panic!("a shard's") };
+        let Machine::Shard(machine) = &replica.machine else { panic!("expected a shard") };
         machine.segments.clone()
     };
     let (three, merged) = (segments(&fine), segments(&coarse)[..1].to_vec());
@@ -302,7 +304,7 @@ fn what_another_replica_merged_is_served_in_the_place_of_what_it_holds() {
     assert_eq!((fine.found(), segments(&fine).len()), (vec![0, 1, 2, 3], 1));
     assert_eq!(fine.machine.manifest(None).1, three.iter().map(|old| old.meta().offsets()).collect());
     fine.machine.replace(&three[..2]);
-    assert_eq!(segments(&fine).len(), 1, "it came too late");
+    assert_eq!(segments(&fine).len(), 1, "part of a compacted segment cannot be replaced");
     fine.machine.replace(&three);
     assert_eq!((fine.found(), segments(&fine).len()), (vec![0, 1, 2, 3], 3));
 }

@@ -1,4 +1,4 @@
-//! The question "append this entry" and its answer, on one node or between two. It does not know who leads.
+//! The response to an append request, within a node or between nodes.
 
 use bytes::Bytes;
 use millpond::class::Class;
@@ -10,43 +10,42 @@ use tokio::sync::oneshot;
 
 use crate::links::Answer;
 
-/// What became of an entry.
+/// The result of proposing an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendOutcome {
-    /// A majority has it on disk and the leader has applied it: a verdict for each sub-batch.
+    /// The entry is durable on a majority and applied on the leader. Has one result per sub-batch.
     Applied(Vec<Verdict>),
-    /// The same of a command of the metadata group: what it did.
+    /// Like `Applied`, for a command of the metadata group.
     Governed(Governed),
-    /// It is in no log: this replica does not lead; the node that does, if known.
+    /// The entry was not appended, because this replica is not the leader. Contains the leader's node, if known.
     NotLeader(Option<NodeId>),
-    /// It is in no log: the replica has more waiting than it may.
+    /// The entry was not appended, because the replica cannot accept it now. The sender may retry.
     Busy,
-    /// Leadership changed, or the replica fell: it may or may not be in the log.
+    /// The leader changed or the replica crashed. The entry may or may not be in the Raft log.
     Unknown,
 }
 
 impl AppendOutcome {
-    /// The bytes that travel to the node that forwarded.
+    /// Encodes the outcome for the node that forwarded the entry.
     pub fn encode(&self) -> Bytes {
-        rmp_serde::to_vec(self).expect("plain data always encodes").into()
+        rmp_serde::to_vec(self).expect("serializing plain data cannot fail").into()
     }
 
-    /// Reads what `encode` wrote; anything else is an unknown outcome.
+    /// Decodes an outcome. Invalid bytes decode as `Unknown`.
     pub fn decode(bytes: &[u8]) -> Self {
         rmp_serde::from_slice(bytes).unwrap_or(Self::Unknown)
     }
 }
 
-/// What a command did. It is committed and applied where the group is led.
+/// The result of a metadata command that is committed and applied on the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Governed {
-    /// The state is as the command asks, by this command or by one before.
+    /// The requested change is in effect, through this command or an earlier one.
     Done,
-    /// It does not fit the state, which is as before.
+    /// The command conflicts with the cluster state, which is unchanged.
     Refused {
-        /// `Retry`: it may fit once something else has happened.
+        /// `Retry` if the command may succeed after the state changes.
         class: Class,
-        /// Why.
         why: String,
     },
 }
@@ -72,35 +71,34 @@ impl From<Applied> for Governed {
     }
 }
 
-/// Who waits for an entry. Dropped without an answer, also by a panic or in a mailbox that closed, it answers
-/// `Unknown`: a waiter always hears.
+/// The reply handle for an append. If it is dropped unused, for example by a panic or a closed mailbox, it sends `Unknown`, so the caller
+/// always gets a response.
 pub struct AppendReply(Option<Waiter>);
 
 type Waiter = Box<dyn FnOnce(AppendOutcome) + Send>;
 
 impl AppendReply {
-    /// An actor of this node, told by this function. It must not block.
+    /// Replies through a callback, which must not block.
     pub fn new(tell: impl FnOnce(AppendOutcome) + Send + 'static) -> Self {
         Self(Some(Box::new(tell)))
     }
 
-    /// A node that forwarded the entry.
+    /// Replies to the node that forwarded the entry.
     pub fn peer(answer: Answer) -> Self {
         Self::new(|outcome| answer.send(Ok(outcome.encode())))
     }
 
-    /// A task of this node.
+    /// Replies to a task on this node.
     pub fn caller(reply: oneshot::Sender<AppendOutcome>) -> Self {
-        // A task that gave up does not listen any more.
+        // The task may have stopped waiting.
         Self::new(|outcome| drop(reply.send(outcome)))
     }
 
-    /// Nobody: a proposal of this node's own.
+    /// Discards the outcome. Used for the replica's own proposals.
     pub fn nobody() -> Self {
         Self(None)
     }
 
-    /// Tells the outcome.
     pub fn send(mut self, outcome: AppendOutcome) {
         self.tell(outcome);
     }

@@ -1,5 +1,5 @@
-//! What is said to a replica. The board, the log-writer, the ingesters and the other nodes all talk to replicas, and none of them
-//! needs to know what a replica does.
+//! Messages to a replica. They have their own module so that senders (shared node state, the WAL writer, ingesters and peer handlers) do
+//! not depend on the replica actor.
 
 pub mod append;
 mod replica;

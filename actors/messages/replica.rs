@@ -1,4 +1,4 @@
-//! What a replica is told, and how it refuses a read.
+//! The messages of the replica actor, and the reasons for refusing a read.
 
 use std::sync::Arc;
 
@@ -16,130 +16,110 @@ use serde::{Deserialize, Serialize};
 use super::append::AppendReply;
 use crate::machine::{Machine, MachineError, Origin, Written};
 
-/// What a replica does.
 pub enum ReplicaMessage {
-    /// Ticks of the logical clock, `TICKS_AT_ONCE` of them.
+    /// Advances the logical clock by `TICKS_AT_ONCE` ticks.
     Tick,
-    /// The snapshot was read, or there is none.
+    /// The snapshot was loaded, or there is none.
     Restored(Result<(Box<Machine>, Option<Origin>), String>),
-    /// The log was read, and everything an older life wrote is in it.
+    /// The Raft log was loaded. It includes all writes of earlier incarnations.
     Opened {
-        /// The life that asked.
+        /// The incarnation that opened the log.
         incarnation: Incarnation,
-        /// What the log holds.
         recovered: Recovered,
     },
-    /// The cluster is another: replicas may have moved.
+    /// The cluster state changed, so replicas may have moved.
     ClusterChanged,
-    /// An encoded message of a peer replica.
-    Receive {
-        /// The node that sent it.
-        from: NodeId,
-        /// It.
-        message: Bytes,
-    },
-    /// A write is durable.
+    /// An encoded Raft message from a peer replica.
+    Receive { from: NodeId, message: Bytes },
+    /// A WAL write is durable.
     Persisted {
-        /// The life that asked.
+        /// The incarnation that requested the write.
         incarnation: Incarnation,
-        /// What it called the write.
+        /// The write's sequence number in that incarnation.
         number: u64,
     },
-    /// Entries that were no longer in memory.
+    /// Entries that were read from the WAL because they were no longer in memory.
     Fetched {
-        /// What the core called the read.
+        /// The sequence number of the read request.
         number: u64,
-        /// The entries; empty where the log no longer has them.
+        /// Empty if the entries have been trimmed.
         entries: Vec<Entry>,
     },
-    /// Propose an encoded command; the answer comes when it is applied here.
-    Append {
-        /// The command.
-        payload: Bytes,
-        /// Who asked.
-        reply: AppendReply,
-    },
-    /// The same of one that was held back for a while.
-    Held {
-        /// The command.
-        payload: Bytes,
-        /// Who asked.
-        reply: AppendReply,
-    },
-    /// What this shard holds, as of now (linearizable, leader only) or as far as this replica has applied.
+    /// Proposes an encoded command. The reply is sent when this replica has applied it.
+    Append { payload: Bytes, reply: AppendReply },
+    /// An `Append` that backpressure delayed.
+    Held { payload: Bytes, reply: AppendReply },
+    /// Requests a read view of the shard: linearizable (leader only), or as far as this replica has applied.
     Read {
-        /// Whether everything acknowledged before the question must be in the answer.
+        /// If true, the view includes every write acknowledged before the request.
         linearizable: bool,
-        /// Who asked.
         reply: RpcReplyPort<Result<View, ReadRefusal>>,
     },
-    /// Seal the head, if this replica leads and there is something to seal.
+    /// Seals the head, if this replica is the leader and has something to seal.
     Seal {
-        /// Whether an absent replica may lose its place in the log, because the log is full.
+        /// True if the WAL is full, so entries are trimmed even if a lagging replica still needs them.
         let_go: bool,
     },
-    /// A worker was started, again or for the first time: give it the oldest seal, if it is at its stage.
+    /// The worker for this stage started or restarted. If the oldest seal is at that stage, it is sent again.
     WorkerStarted(SealStage),
-    /// Try the oldest seal again.
+    /// Retries the current stage of the oldest seal.
     RetrySeal,
-    /// Work for this life panicked on a worker thread; named, for the tree.
+    /// A job of this incarnation panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
-    /// The sealer is done with the oldest seal.
+    /// The sealer finished writing the segment of the oldest seal.
     SegmentWritten {
-        /// The index of its `Seal` entry.
+        /// The index of the seal entry.
         through: Index,
-        /// What was written, or why not.
         outcome: Result<Written, MachineError>,
     },
-    /// The sealer is done with the segments that the oldest seal has merged.
+    /// The sealer finished the compaction of the oldest seal.
     Merged {
-        /// The index of its `Seal` entry.
+        /// The index of the seal entry.
         through: Index,
-        /// What they became. Otherwise they stay as they are, for the damage at an offset or for something else.
+        /// The output segment. The error has an offset in the damaged input, if damage was the cause. On error the inputs are kept.
         merged: Result<Arc<Segment>, Option<Offset>>,
     },
-    /// The snapshotter is done with the oldest seal.
+    /// The snapshotter finished the snapshot of the oldest seal.
     SnapshotWritten {
-        /// The index the snapshot is of.
+        /// The last entry that the snapshot covers.
         through: Index,
-        /// Nothing, or why not.
         outcome: Result<(), MachineError>,
     },
-    /// The fetcher has copied a snapshot, or why not.
+    /// A snapshot transfer ended.
     Copied(Result<Arrived, String>),
-    /// Ask for the copy of a snapshot again, if it is still needed.
+    /// Retries a snapshot transfer, if it is still needed.
     RetryCopy {
-        /// Who offered it.
+        /// The leader that offered the snapshot.
         leader: ReplicaId,
-        /// What it must reach.
+        /// The snapshot must cover at least this entry.
         position: Position,
     },
-    /// Hand leadership to a node.
+    /// Transfers leadership to a node.
     Transfer(NodeId),
-    /// This node seems dead or cut off. A replica that follows it stands for election at once.
+    /// The failure detector suspects this node. If it is the leader, this replica campaigns immediately.
     Doubted(NodeId),
-    /// A follower wants a segment that was written here.
+    /// A follower requests a segment that this replica wrote.
     Segment {
-        /// Its first and last offset.
+        /// The segment's first and last offset.
         offsets: (Offset, Offset),
-        /// `Busy` while it is being written.
+        /// Receives `Busy` while the segment is being written.
         reply: RpcReplyPort<Result<Arc<Segment>, Refusal>>,
     },
-    /// The scrubber saw the file of a segment whole, or put whole ones in its place.
+    /// The scrubber verified or replaced the files of these segments.
     Repaired(Vec<Arc<Segment>>),
-    /// The scrubber put a whole snapshot in the place of a damaged one, or a newer one beside it.
+    /// The scrubber replaced a corrupt snapshot, or fetched a newer one.
     SnapshotRepaired,
 }
 
-/// Why a read was not served.
+/// The reason why a read was not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadRefusal {
-    /// This replica does not lead; the node that does, if known.
+    /// This replica is not the leader. Contains the leader's node, if known.
     NotLeader(Option<NodeId>),
-    /// It is still reading its snapshot or its log.
+    /// The replica is still loading its snapshot or its Raft log.
     Recovering,
-    /// Too many reads wait, or leadership could not be confirmed in time.
+    /// Too many reads are waiting, or leadership was not confirmed in time.
     Busy,
-    /// The group holds no records.
+    /// The metadata group has no records to read.
     NoRecords,
 }

@@ -1,11 +1,11 @@
-//! `shards`: supervises one `shard-N` for each replica that the cluster asks of this node.
+//! The `shards` actor: supervises one `shard-N` subtree for each replica that the cluster assigns to this node.
 //!
-//! Parent: `node`. Whenever the cluster changes, it looks at what is asked for:
-//! - A replica that is new here is put on the roster, durably, before it starts.
-//! - One that is gone is struck off the roster and stopped. Then its log and files are removed.
+//! Parent: `node`. When the cluster state changes, it reconciles the local replicas with the assignments:
+//! - A new replica is recorded durably in the [`Roster`] before it starts.
+//! - A removed replica gets a tombstone there and is stopped. Then its Raft log and files are deleted.
 //!
-//! It gives every replica its tick. When the heads of the node outgrow their budget, it has the fullest sealed. A restart starts its
-//! shards anew and goes on clearing; they lose nothing.
+//! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
+//! it starts its shards again and resumes pending deletions. No data is lost.
 
 pub mod copies;
 pub mod replica;
@@ -42,18 +42,16 @@ use crate::site::registry::SharedRegistry;
 use crate::supervision::{Actor, ActorError, ChildSpec, Children, Own, SupervisorActor, SupervisorMessage};
 use tokio::time::Instant;
 
-/// What the supervisor of all shards is told.
 #[derive(Debug)]
 pub enum ShardsMessage {
-    /// The metadata group applied something: see which shards belong here.
+    /// The metadata group applied an entry, so the assignments may have changed.
     ClusterChanged,
-    /// Ticks for every replica.
     Tick,
-    /// The roster is durable, or why not, and what to do about it.
+    /// A write of the local replica list ended.
     Saved(Result<Roster, (Class, String)>),
-    /// Try to write the roster again.
+    /// Retries writing the local replica list.
     SaveAgain,
-    /// The files of a replica that is gone are removed, or some are still leased; or why they are not.
+    /// The deletion of a removed replica's files ended. `Ok(false)` means that some are still leased to a transfer.
     Cleared(ShardId, Result<bool, String>),
 }
 
@@ -61,18 +59,15 @@ pub enum ShardsMessage {
 #[derive(Debug)]
 pub struct Shards;
 
-/// What the supervisor of all shards starts with.
 #[derive(Clone, Debug)]
 pub struct ShardsArguments {
-    /// The node's handles.
     pub site: Site,
-    /// Where the roster is kept.
+    /// Stores the local replica list.
     pub registry: SharedRegistry,
-    /// The writing of the roster: one at a time, whichever life of the supervisor wants it.
+    /// Serializes writes of the local replica list, also across restarts of this actor.
     pub writing: Folder,
 }
 
-/// The state of the supervisor.
 #[derive(Debug)]
 pub struct ShardsState {
     myself: Own<ShardsMessage>,
@@ -80,22 +75,22 @@ pub struct ShardsState {
     registry: SharedRegistry,
     writing: Folder,
     children: Children,
-    /// As it is on the disk. Nothing is done that is not on it.
+    /// The durable replica list. A replica is started or deleted only after this list records it.
     roster: Roster,
-    /// A newer one is being written.
+    /// True while a newer list is being written.
     saving: bool,
     seats: BTreeMap<ShardId, Seat>,
     ticks: u64,
 }
 
-/// The replica of one group on this node.
+/// A replica on this node that is running or being removed.
 #[derive(Debug)]
 struct Seat {
     replica: ReplicaId,
     phase: Phase,
-    /// Its log was forgotten.
+    /// True once the deletion of its Raft log was requested.
     forgotten: bool,
-    /// Its files are not looked at again before.
+    /// The earliest time for the next attempt to delete its files.
     not_before: Instant,
 }
 
@@ -108,13 +103,13 @@ impl Seat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// It is gone; its actors end.
+    /// The replica was removed and its actors are stopping.
     Stopping,
-    /// Its files are being removed.
+    /// The replica's files are being deleted.
     Clearing,
 }
 
-/// Messages with ticks between two looks at the heads of the node, and at what is to be cleared.
+/// The number of tick messages between checks of head memory and pending deletions.
 const LOOK_EVERY_TICKS: u64 = 2;
 
 impl Actor for Shards {
@@ -132,10 +127,10 @@ impl Actor for Shards {
         drop(myself.cast_every(limits::TICK * limits::TICKS_AT_ONCE, || ShardsMessage::Tick));
         let (watcher, mut cluster) = (myself.clone(), site.board.cluster().subscribe());
         tokio::spawn(async move {
-            // Ends with this life of the actor, or with the board.
+            // Ends when this incarnation stops or the shared node state is dropped.
             while watcher.cast(ShardsMessage::ClusterChanged).is_ok() && cluster.changed().await.is_ok() {}
         });
-        // What an earlier life did not get to clear.
+        // Resume the deletions that an earlier incarnation did not finish.
         let seats = roster.gone().map(|(shard, replica)| (shard, Seat::new(replica, Phase::Stopping))).collect();
         let (children, myself) = (Children::new(myself), myself.clone());
         Ok(ShardsState { myself, site, registry, writing, children, roster, saving: false, seats, ticks: 0 })
@@ -174,17 +169,17 @@ impl Actor for Shards {
 }
 
 impl ShardsState {
-    /// Replicas learn from the board where their peers are.
+    /// Notifies the replicas that their peers may have moved.
     fn tell_replicas(&self) {
         for shard in self.seats.keys().copied().chain([ShardId::METADATA]) {
             if let Some(replica) = self.site.board.replica(shard) {
-                // One that starts looks at the board by itself.
+                // A replica that is not running reads the cluster state when it starts.
                 let _ = replica.cast(ReplicaMessage::ClusterChanged);
             }
         }
     }
 
-    /// One step nearer to what the cluster asks for.
+    /// Takes the next step towards running exactly the assigned replicas.
     fn look(&mut self) -> Result<(), ActorError> {
         let cluster = self.site.board.cluster().borrow().clone();
         let duties = duties(&cluster, &self.site);
@@ -194,7 +189,7 @@ impl ShardsState {
                 self.save(next);
             }
         }
-        // Looked for only where a replica starts: the cluster changes far more often.
+        // Computed only if a replica starts, which is much rarer than a cluster change.
         let preferred = LazyCell::new(|| cluster.shards().preferred_leaders(&cluster.draining()));
         for (shard, replica) in self.roster.living().collect::<Vec<_>>() {
             if self.seats.contains_key(&shard) || duties.get(&shard) != Some(&replica) {
@@ -209,8 +204,8 @@ impl ShardsState {
         self.clear()
     }
 
-    /// The roster with what begins and what is gone. A replica is gone once the cluster, having given out its id, asks for
-    /// it no more; of one that is heard of too early nothing is known.
+    /// Returns the replica list with new replicas added and removed ones marked. A replica counts as removed only if the cluster has
+    /// allocated its id and no longer assigns it here. A higher id means that this node's cluster state is behind.
     fn next_roster(&self, cluster: &Cluster, duties: &BTreeMap<ShardId, ReplicaId>) -> Result<Roster, ActorError> {
         let mut next = self.roster.clone();
         let highest = cluster.replica_ids().highest();
@@ -220,10 +215,10 @@ impl ShardsState {
             }
         }
         for (&shard, &replica) in duties {
-            // One that is only now struck off is cleared first.
+            // The shard's previous replica must be deleted before a new one starts.
             let free = self.roster.living().all(|(held, _)| held != shard) && !self.seats.contains_key(&shard);
             if free && next.standing(shard, replica)? == Standing::New {
-                // Whoever comes later learns from the log who there is.
+                // A replica that joins later learns the membership from the Raft log.
                 let founders = cluster.founders(shard).filter(|founders| founders.contains(&replica));
                 let began =
                     founders.map_or_else(Members::default, |founders| Members::of(founders.iter().copied(), []));
@@ -236,58 +231,58 @@ impl ShardsState {
     fn save(&mut self, next: Roster) {
         self.saving = true;
         let registry = self.registry.clone();
-        let panicked = ShardsMessage::Saved(Err((Class::Fatal, "writing it panicked".to_owned())));
-        // Of a supervisor that is gone nothing is written any more: the next one has read the registry anew.
+        let panicked = ShardsMessage::Saved(Err((Class::Fatal, "the write panicked".to_owned())));
+        // No write runs after this incarnation stops, because the next one has already read the registry.
         self.writing.run_for(&self.site.env, &self.myself, panicked, move || {
             let written = next.write(&mut registry.lock()).map(|()| next);
             ShardsMessage::Saved(written.map_err(|error| (error.class(), error.to_string())))
         });
     }
 
-    /// Nothing is done that is not on the roster, so it may wait until a full disk has room. What is there after any other
-    /// failure nobody knows before it is read again.
+    /// Handles the result of writing the replica list. A full disk is retried, which is safe because nothing acts on an unwritten list. Any
+    /// other failure halts the node, because the stored list is then unknown.
     fn saved(&mut self, outcome: Result<Roster, (Class, String)>) {
         let next = match outcome {
             Ok(next) => next,
             Err((Class::Fatal | Class::Refuse, error)) => {
-                self.site.env.halt.halt(End::Log, &format!("the roster cannot be written: {error}"));
+                self.site.env.halt.halt(End::Log, &format!("cannot write the list of local replicas: {error}"));
                 return;
             }
             Err((Class::Retry, error)) => {
-                tracing::warn!(%error, "the roster cannot be written; tried again");
+                tracing::warn!(%error, "cannot write the list of local replicas; will retry");
                 drop(self.myself.cast_after(limits::ROSTER_RETRY, ShardsMessage::SaveAgain));
                 return;
             }
         };
         for (shard, replica) in next.gone() {
-            // One that never ran in this life of the supervisor left something behind as well.
+            // A removed replica may have files even if it never ran in this incarnation.
             self.seats.entry(shard).or_insert_with(|| Seat::new(replica, Phase::Stopping));
         }
         (self.roster, self.saving) = (next, false);
     }
 
-    /// Stops what is gone, and once it has ended removes what it leaves behind.
+    /// Stops removed replicas, and deletes their data once they have stopped.
     fn clear(&mut self) -> Result<(), ActorError> {
         for (&shard, seat) in &mut self.seats {
             let name = shard.to_string();
             if seat.phase == Phase::Running && self.roster.standing(shard, seat.replica)? == Standing::Gone {
                 seat.phase = Phase::Stopping;
-                tracing::info!(name: "replica_removed", %shard, replica = seat.replica.0, "a replica has left this node");
-                self.children.remove(&name, "its replica has left this node");
+                tracing::info!(name: "replica_removed", %shard, replica = seat.replica.0, "replica removed from this node");
+                self.children.remove(&name, "its replica was removed from this node");
             }
             let due = Instant::now() >= seat.not_before;
             if seat.phase == Phase::Stopping && due && self.children.names().all(|child| **child != *name) {
                 seat.phase = Phase::Clearing;
                 let replica = seat.replica;
-                // From now on others say who leads it.
+                // From here on, this node learns the shard's leader from its peers.
                 self.site.board.stands(SeatStanding::unknown(shard));
                 self.site.transfers.left(shard);
                 if !std::mem::replace(&mut seat.forgotten, true) {
-                    // The log-writer is there as long as the node is.
+                    // The WAL writer runs as long as the node does.
                     let _ = self.site.log.cast(LogWriterMessage::Forget { shard, replica });
                 }
                 let disk = Arc::clone(&self.site.env.disk);
-                let panicked = ShardsMessage::Cleared(shard, Err("removing its files panicked".to_owned()));
+                let panicked = ShardsMessage::Cleared(shard, Err("deleting the files panicked".to_owned()));
                 self.site.folders.of(shard).run_for(&self.site.env, &self.myself, panicked, move || {
                     ShardsMessage::Cleared(shard, copy::clear(&*disk, shard).map_err(|error| error.to_string()))
                 });
@@ -296,7 +291,7 @@ impl ShardsState {
         Ok(())
     }
 
-    /// What cannot be removed, or is still copied by somebody, is tried again later.
+    /// Schedules a retry if files could not be deleted or are still leased.
     fn cleared(&mut self, shard: ShardId, outcome: Result<bool, String>) {
         let Some(seat) = self.seats.get_mut(&shard).filter(|seat| seat.phase == Phase::Clearing) else { return };
         if outcome == Ok(true) {
@@ -304,7 +299,7 @@ impl ShardsState {
             return;
         }
         if let Err(error) = outcome {
-            tracing::warn!(%shard, %error, "what a replica left behind cannot be removed; tried again");
+            tracing::warn!(%shard, %error, "cannot delete the files of a removed replica; will retry");
         }
         (seat.phase, seat.not_before) = (Phase::Stopping, Instant::now() + limits::CLEAR_RETRY);
     }
@@ -314,7 +309,6 @@ impl ShardsState {
         let board = &self.site.board;
         for shard in (0..board.shards()).map(ShardId).chain([ShardId::METADATA]) {
             if let Some(replica) = board.replica(shard) {
-                // A replica that is not running needs no tick.
                 let _ = replica.cast(ReplicaMessage::Tick);
             }
         }
@@ -325,7 +319,7 @@ impl ShardsState {
         Ok(())
     }
 
-    /// Past the node's budget the fullest heads that this node may seal are sealed.
+    /// Requests seals of the largest heads that this node leads, if it or a peer exceeds its head memory limit.
     fn relieve_memory(&self) {
         let (board, budget) = (&self.site.board, budget(&self.site));
         if !budget.pressure(board.heads(&budget)).asks && !board.is_asked() {
@@ -349,19 +343,20 @@ impl ShardsState {
     }
 }
 
-/// What the heads of this node may take.
+/// Returns this node's head memory limits.
 pub fn budget(site: &Site) -> Budget {
     let limits = &site.config.node.limits;
     Budget::new(limits.head_bytes_max.0, limits.sealing_bytes_max.0, &site.memory.plan)
 }
 
-/// The replicas of shards that the cluster asks of this node.
+/// Returns the shard replicas that the cluster assigns to this node.
 fn duties(cluster: &Cluster, site: &Site) -> BTreeMap<ShardId, ReplicaId> {
     let duties = cluster.holds(site.env.node, site.store).into_iter();
     duties.filter(|(shard, _)| *shard != ShardId::METADATA).map(|(shard, duty)| (shard, duty.replica())).collect()
 }
 
-/// `shard-N`: owns a shard on this node. One for one below it, so that a replica falls without its sealer.
+/// Returns the spec of `shard-N`, which supervises one shard's actors. They restart one-for-one, so a replica crash does not restart its
+/// sealer.
 fn shard_spec(site: &Site, group: Group) -> ChildSpec {
     let shard = group.shard;
     let address = site.tree.seat::<SupervisorMessage>(&shard.to_string(), Some("shards"));
@@ -383,7 +378,7 @@ fn sealer_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     let address = site.tree.seat(&format!("{shard}/sealer"), Some(&shard.to_string()));
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.replica(shard).expect("a placed shard has a seat");
+        let replica = site.board.replica(shard).expect("every assigned shard has a replica address");
         (
             Sealer,
             SealerArguments {
@@ -397,35 +392,34 @@ fn sealer_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     })
 }
 
-/// The snapshotter of a group, below the supervisor of that group.
+/// Returns the child spec of a group's snapshotter.
 pub fn snapshotter_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     let address = site.tree.seat(&format!("{shard}/snapshotter"), Some(&shard.to_string()));
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
-        let replica = site.board.replica(shard).expect("a placed shard has a seat");
+        let replica = site.board.replica(shard).expect("every assigned shard has a replica address");
         (Snapshotter, SnapshotterArguments { replica, folder: folder.clone(), env: site.env.clone() })
     })
 }
 
-/// Who is who in a group, as a replica on this node begins.
+/// The configuration that a replica on this node starts with.
 #[derive(Clone, Debug)]
 pub struct Group {
-    /// Its number.
     pub shard: ShardId,
-    /// The replica on this node.
+    /// The id of the local replica.
     pub id: ReplicaId,
-    /// The members with which it began; none where it came later and learns them from the log.
+    /// The initial members. Empty if the replica joined later and learns them from the Raft log.
     pub began: Members,
-    /// Where replicas are, until the cluster says so.
+    /// The node of each replica, used until the cluster state has that information.
     pub homes: BTreeMap<ReplicaId, NodeId>,
-    /// Whether the replica on this node is the one that should lead first.
+    /// True if the local replica is the group's preferred first leader.
     pub leads_first: bool,
 }
 
-/// The replica of a group, below the supervisor of that group.
+/// Returns the child spec of a group's replica.
 pub fn replica_spec(site: &Site, group: Group, folder: &Folder) -> ChildSpec {
     let shard = group.shard;
-    let address = site.board.replica(shard).expect("a placed shard has a seat");
+    let address = site.board.replica(shard).expect("every assigned shard has a replica address");
     let (site, folder) = (site.clone(), folder.clone());
     ChildSpec::new(&address, site.env.knobs.isolated, move || {
         let parent = shard.to_string();

@@ -1,9 +1,9 @@
-//! The roster: which replicas have begun on this node, with which members, and which are gone for good.
+//! The durable list of replicas that have started on this node, with their initial members, and tombstones for removed ones.
 //!
-//! It outlives the replicas' own files. A replica that began anew on an empty log would have forgotten its votes.
+//! The list outlives the replicas' own files. It prevents a replica from restarting on an empty Raft log, having forgotten its votes.
 //!
-//! The registry keeps it as MessagePack: a map from the group's number to `[replica, members, gone]`, the members as
-//! `Members::encode` writes them. What the cluster asks of the node is not known here.
+//! The registry stores it as MessagePack: a map from the group's id to `[replica, members, gone]`, with the members encoded by
+//! `Members::encode`.
 
 use std::collections::BTreeMap;
 
@@ -31,40 +31,33 @@ pub struct Roster {
     entries: BTreeMap<ShardId, Entry>,
 }
 
-/// Whether a replica may run here.
+/// The state of a replica id on this node, which determines whether it may run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It has begun, with these members; what it remembers is in its files and its log.
+    /// The replica has started before, with these initial members. Its state is in its files and its Raft log.
     Begun(Members),
-    /// It has not: it may begin, on an empty log.
+    /// The replica has never run here, and may start on an empty Raft log.
     New,
-    /// It, or a later one of its group, is gone: it must never run here again.
+    /// The replica was removed or superseded, and must never run here again.
     Gone,
 }
 
 impl Roster {
-    /// Reads it. Blocking.
-    ///
-    /// # Errors
-    /// It cannot be read.
+    /// Reads the list from the registry. Blocking.
     pub fn read(registry: &mut Registry) -> Result<Self, ActorError> {
         let Some(stored) = registry.roster()? else { return Ok(Self::default()) };
         Ok(rmp_serde::from_slice(&stored)?)
     }
 
-    /// Writes it, durable when it returns. Blocking.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Writes the list durably. Blocking.
     pub fn write(&self, registry: &mut Registry) -> Result<(), SnapshotError> {
-        registry.set_roster(&rmp_serde::to_vec(self).expect("plain data always encodes"))
+        registry.set_roster(&rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }
 
-    /// How a replica stands. Ids rise, so one that is lower than the latest of its group was here before it, or is heard
-    /// of too late.
+    /// Returns the state of a replica. Ids increase, so an id below the group's latest counts as removed.
     ///
     /// # Errors
-    /// The members it began with cannot be read.
+    /// Fails if the stored members cannot be decoded.
     pub fn standing(&self, shard: ShardId, replica: ReplicaId) -> Result<Standing, ActorError> {
         let Some(entry) = self.entries.get(&shard).filter(|entry| entry.replica >= replica) else {
             return Ok(Standing::New);
@@ -75,31 +68,31 @@ impl Roster {
         Ok(Standing::Begun(Members::decode(&entry.members)?))
     }
 
-    /// A replica begins with these members.
+    /// Records a new replica with its initial members.
     ///
     /// # Panics
-    /// If it may not: a programmer error.
+    /// Panics if the group's previous replica is not removed or does not have a lower id.
     pub fn begin(&mut self, shard: ShardId, replica: ReplicaId, members: &Members) {
         assert!(
             self.entries.get(&shard).is_none_or(|entry| entry.gone && entry.replica < replica),
-            "{shard} has a replica here that is not gone"
+            "{shard} already has a live or newer replica on this node"
         );
         let members = ByteBuf::from(members.encode());
         self.entries.insert(shard, Entry { replica, members, gone: false });
     }
 
-    /// A replica is gone for good. Whether that is news.
+    /// Marks a replica as permanently removed. Returns true if this changed the list.
     pub fn bury(&mut self, shard: ShardId, replica: ReplicaId) -> bool {
         let entry = self.entries.get_mut(&shard).filter(|entry| entry.replica == replica);
         entry.is_some_and(|entry| !std::mem::replace(&mut entry.gone, true))
     }
 
-    /// The replicas that have begun and are not gone.
+    /// Returns the replicas that have started and are not removed.
     pub fn living(&self) -> impl Iterator<Item = (ShardId, ReplicaId)> {
         self.entries.iter().filter(|(_, entry)| !entry.gone).map(|(shard, entry)| (*shard, entry.replica))
     }
 
-    /// The replicas that are gone, of groups that have no other here.
+    /// Returns the removed replicas that have no successor on this node.
     pub fn gone(&self) -> impl Iterator<Item = (ShardId, ReplicaId)> {
         self.entries.iter().filter(|(_, entry)| entry.gone).map(|(shard, entry)| (*shard, entry.replica))
     }
@@ -117,7 +110,7 @@ mod tests {
     const SHARD: ShardId = ShardId(3);
 
     #[test]
-    fn a_replica_that_is_gone_never_runs_again_nor_does_one_before_it() {
+    fn a_removed_or_superseded_replica_never_runs_again() {
         let mut roster = Roster::default();
         let members = Members::of([ReplicaId(5), ReplicaId(6)], []);
         assert_eq!(roster.standing(SHARD, ReplicaId(5)).unwrap(), Standing::New);
@@ -133,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_as_it_was_written() {
+    fn the_list_round_trips_through_the_registry() {
         let mut registry = Registry::open(&(Arc::new(LossyDisk::new(1)) as Arc<dyn Disk>)).unwrap();
         assert_eq!(Roster::read(&mut registry).unwrap(), Roster::default());
         let mut roster = Roster::default();

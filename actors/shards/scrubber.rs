@@ -1,12 +1,12 @@
-//! `GROUP/scrubber`: finds damaged files of a replica, and has them replaced by whole copies from other replicas.
+//! The `GROUP/scrubber` actor: finds a replica's damaged files and replaces them with intact ones from other replicas.
 //!
-//! Parent: `shard-N`. In a round it looks whether every segment opens, reads each through, and compares the digests of segments with
-//! those that the other replicas name. All scrubbers of the node share one pace. What a round or a read finds damaged is
-//! repaired at once, one file after the other. The copy is made beside the damaged file, and `millpond::storage::repair` puts
-//! it in its place. A replica that runs then serves from it. Files are enough for this: no replica has to run, here or there.
+//! Parent: `shard-N`. Each round checks that every segment opens, reads each one in full, and compares the segment digests with those of
+//! the other replicas. All scrubbers on a node share one rate limit. Damage that a round or a query finds is repaired immediately, one file
+//! at a time. The replacement is downloaded next to the damaged file, and `millpond::storage::repair` installs it. Repair works on files
+//! only, so neither the local nor the remote replica has to be running.
 //!
-//! All work on files goes through the group's folder in short pieces. A restart loses the round and the repairs at hand. The next
-//! round finds again what is damaged.
+//! All file access takes the group's directory lock, for short periods. A restart loses the current round and repairs. The next round finds
+//! the damage again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,73 +38,65 @@ use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 /// A file that may be damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Suspect {
-    /// The newest snapshot.
     Snapshot,
-    /// The segment that holds a record.
+    /// The segment that contains this offset.
     Segment(Offset),
 }
 
-/// What a scrubber does.
 #[derive(Debug)]
 pub enum ScrubberMessage {
-    /// Begin a round.
+    /// Starts a round.
     Round,
-    /// A round has ended: bytes read, or why it did not get through.
+    /// A round ended, with the number of bytes read.
     RoundEnded(Result<u64, String>),
-    /// Look at a file, and repair it where it is damaged.
+    /// Checks a file and repairs it if it is damaged.
     Look(Suspect),
-    /// A file is damaged; its repair begins.
+    /// A check found damage, and the repair is starting.
     Damaged(Damage),
-    /// A look at a file has ended.
+    /// A check, including any repair, ended.
     Looked(Suspect, Result<Finding, String>),
-    /// Another replica names other records at the same offsets.
+    /// Another node's replica has different records at these offsets.
     Diverges(NodeId, (Offset, Offset)),
 }
 
-/// What a look at a file came to.
+/// The result of checking one file.
 #[derive(Debug)]
 pub enum Finding {
     /// There is nothing to repair.
     Fine,
-    /// The segment is whole; what serves from an earlier file of it shall serve from this one.
+    /// The segment is intact. The replica should switch to it, in case it has an older file open.
     Whole(Segment),
-    /// It was repaired: the file, and the segments that hold its records now, where it is one.
+    /// The named file was repaired. If it was a segment, the list has the segments that now hold its records.
     Repaired(String, Vec<Segment>),
-    /// It cannot be copied, and the replica that leads here was asked to write a newer one instead.
+    /// No intact snapshot could be fetched, so the local leader was asked to write a new one.
     Renewed,
 }
 
-/// Runs one scrubber.
 #[derive(Debug)]
 pub struct Scrubber;
 
-/// What a scrubber starts with.
 #[derive(Clone, Debug)]
 pub struct ScrubberArguments {
-    /// The group.
     pub shard: ShardId,
-    /// The group's folder.
     pub folder: Folder,
-    /// The node's handles.
     pub site: Site,
 }
 
-/// The state of a scrubber.
 #[derive(Debug)]
 pub struct ScrubberState {
     worker: Worker,
     round: Option<Task>,
     look: Option<Task>,
     waiting: BTreeSet<Suspect>,
-    /// When files were looked at that reads may still find damaged.
+    /// The time of the last check of each file, to suppress repeated reports from queries.
     looked: BTreeMap<Suspect, Instant>,
-    /// Files found damaged and not repaired yet.
+    /// Damaged files that are not yet repaired.
     damaged: BTreeSet<String>,
-    /// Found since this life began.
+    /// The divergences that this incarnation has already reported.
     diverging: BTreeSet<(NodeId, Offset)>,
 }
 
-/// Work beside the actor, which ends with its life.
+/// A background task that is aborted on drop.
 #[derive(Debug)]
 struct Task(JoinHandle<()>);
 
@@ -114,13 +106,13 @@ impl Drop for Task {
     }
 }
 
-/// The scrubber of a group, below the supervisor of that group.
+/// Returns the child spec of a group's scrubber.
 pub fn scrubber_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     let arguments = ScrubberArguments { shard, folder: folder.clone(), site: site.clone() };
     ChildSpec::new(&scrubber_seat(site, shard), site.env.knobs.isolated, move || (Scrubber, arguments.clone()))
 }
 
-/// Where the scrubber of a group is reached.
+/// Returns the address of a group's scrubber.
 pub fn scrubber_seat(site: &Site, shard: ShardId) -> Address<ScrubberMessage> {
     site.tree.seat(&format!("{shard}/scrubber"), Some(&shard.to_string()))
 }
@@ -158,16 +150,16 @@ impl Actor for Scrubber {
                 let (worker, clear) = (state.worker.clone(), state.look.is_none());
                 state.round = Some(Task(tokio::spawn(async move {
                     let outcome = worker.round(clear).await;
-                    // A life that ended has no round.
+                    // The result is not needed if this incarnation has stopped.
                     let _ = worker.myself.cast(ScrubberMessage::RoundEnded(outcome));
                 })));
             }
             ScrubberMessage::RoundEnded(outcome) => {
                 match outcome {
-                    Ok(bytes) => myself.detail("round", format_args!("read through {bytes} bytes")),
+                    Ok(bytes) => myself.detail("round", format_args!("verified {bytes} bytes")),
                     Err(why) => {
-                        myself.detail("round", format_args!("did not get through: {why}"));
-                        tracing::warn!(shard = %state.shard(), reason = %why, "the files were not all looked at");
+                        myself.detail("round", format_args!("incomplete: {why}"));
+                        tracing::warn!(shard = %state.shard(), reason = %why, "scrub round could not check all files");
                     }
                 }
                 drop(myself.cast_after(limits::SCRUB_PAUSE, ScrubberMessage::Round));
@@ -195,7 +187,7 @@ impl ScrubberState {
         self.carry_on();
     }
 
-    /// Looks at the next file that waits, one after the other.
+    /// Starts checking the next waiting file, unless a check is running.
     fn carry_on(&mut self) {
         if self.look.is_some() {
             return;
@@ -204,7 +196,7 @@ impl ScrubberState {
         let worker = self.worker.clone();
         self.look = Some(Task(tokio::spawn(async move {
             let outcome = worker.look(suspect).await;
-            // A life that ended has nothing to go on with.
+            // The result is not needed if this incarnation has stopped.
             let _ = worker.myself.cast(ScrubberMessage::Looked(suspect, outcome));
         })));
     }
@@ -212,7 +204,7 @@ impl ScrubberState {
     fn damaged(&mut self, damage: Damage) {
         let (shard, Damage { file, at, why }) = (self.shard(), damage);
         self.worker.myself.detail("repair", format_args!("{file} is damaged"));
-        // One that cannot be repaired now is looked at again and again.
+        // A file whose repair fails is checked repeatedly. Report it only once.
         if self.damaged.len() < limits::SUSPECTS_MAX && !self.damaged.contains(&file) {
             self.worker.arguments.site.metrics.damaged();
             tracing::warn!(%shard, file = %file, offset = at, error = %why, "a file is damaged");
@@ -231,7 +223,7 @@ impl ScrubberState {
             Ok(Finding::Whole(segment)) => self.worker.serve_from(vec![segment]),
             Ok(Finding::Renewed) => {
                 metrics.repair_ended("renewed");
-                tracing::info!(%shard, "a newer snapshot is asked for in the place of a damaged one");
+                tracing::info!(%shard, "requested a new snapshot to replace a corrupt one");
                 drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Look(suspect)));
             }
             Ok(Finding::Repaired(file, segments)) => {
@@ -248,7 +240,7 @@ impl ScrubberState {
             Err(why) => {
                 metrics.repair_ended("failed");
                 self.worker.myself.detail("repair", format_args!("failed: {why}"));
-                tracing::error!(%shard, reason = %why, "a damaged file is not repaired yet");
+                tracing::error!(%shard, reason = %why, "cannot repair a damaged file; will retry");
                 drop(self.worker.myself.cast_after(limits::REPAIR_RETRY, ScrubberMessage::Look(suspect)));
             }
         }
@@ -261,12 +253,12 @@ impl ScrubberState {
             worker.arguments.site.metrics.diverged();
             worker.myself.detail("diverges", format_args!("offsets {from} to {to} from node {node}"));
             let shard = worker.arguments.shard;
-            tracing::error!(%shard, node = node.0, from = from.0, to = to.0, "replicas hold different records");
+            tracing::error!(%shard, node = node.0, from = from.0, to = to.0, "replicas have different records at the same offsets");
         }
     }
 }
 
-/// What works on files and asks other nodes, for one life of the actor.
+/// Does the file and network work for one incarnation of the scrubber.
 #[derive(Clone, Debug)]
 struct Worker {
     myself: Own<ScrubberMessage>,
@@ -274,7 +266,7 @@ struct Worker {
 }
 
 impl Worker {
-    /// Runs work in the group's folder, apart from everybody else's.
+    /// Runs `work` while holding the group's directory lock.
     async fn turn<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, ShardId) -> Result<T, RepairError> + Send + 'static,
@@ -282,17 +274,17 @@ impl Worker {
         let ScrubberArguments { shard, folder, site } = &self.arguments;
         let (disk, shard) = (Arc::clone(&site.env.disk), *shard);
         let outcome = folder.turn(&site.env, &self.myself, move || work(&*disk, shard)).await;
-        outcome.ok_or_else(|| "work on a file panicked".to_owned())?.map_err(|error| error.to_string())
+        outcome.ok_or_else(|| "a file operation panicked".to_owned())?.map_err(|error| error.to_string())
     }
 
-    /// Has a file looked at that was found damaged.
+    /// Queues a damaged file for repair.
     fn found(&self, suspect: Suspect) {
-        // A life that ended is followed by one that finds it again.
+        // If this incarnation has stopped, the next one finds the damage again.
         let _ = self.myself.cast(ScrubberMessage::Look(suspect));
     }
 
-    /// Looks at every file once; the bytes that were read. Where nothing is being repaired, unfinished copies are cleared
-    /// away first.
+    /// Checks every file once and returns the number of bytes read. If `clear` is set, no repair is running, and unfinished downloads are
+    /// deleted first.
     async fn round(&self, clear: bool) -> Result<u64, String> {
         let look = move |disk: &dyn Disk, shard: ShardId| {
             if clear {
@@ -306,7 +298,7 @@ impl Worker {
         if files.damaged.is_some() {
             self.found(Suspect::Snapshot);
         }
-        // What does not even open is what its replica misses most.
+        // Find the segments that do not open first, because none of their records can be read.
         for meta in files.segments.iter().copied() {
             if let Read::Damaged(_) = self.turn(move |disk, shard| Ok(repair::read(disk, shard, &meta)?)).await? {
                 self.found(Suspect::Segment(meta.from));
@@ -314,7 +306,7 @@ impl Worker {
         }
         let (mut bytes, mut failed) = (files.bytes, None);
         for meta in files.segments.iter().copied() {
-            self.myself.detail("round", format_args!("reads {}", meta.name()));
+            self.myself.detail("round", format_args!("reading {}", meta.name()));
             match self.read_through(meta).await {
                 Ok(read) => bytes += read,
                 Err(why) => drop(failed.get_or_insert(why)),
@@ -345,19 +337,19 @@ impl Worker {
         }
     }
 
-    /// Compares what is here with what the other replicas name. One that does not answer is asked in the next round.
+    /// Compares the local segment digests with those of the other replicas. An unresponsive node is skipped until the next round.
     async fn compare(&self, files: &Files) {
         for node in self.sources() {
             if let Ok(manifest) = self.manifest(node, false).await {
                 for offsets in diverging(&files.segments, &manifest.segments) {
-                    // A life that ended is followed by one that finds it again.
+                    // If this incarnation has stopped, the next one finds the divergence again.
                     let _ = self.myself.cast(ScrubberMessage::Diverges(node, offsets));
                 }
             }
         }
     }
 
-    /// The other nodes that hold the group.
+    /// Returns the other nodes that have a replica of the group.
     fn sources(&self) -> Vec<NodeId> {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         let homes: BTreeSet<NodeId> = site.board.cluster().borrow().homes(*shard).into_values().collect();
@@ -380,7 +372,7 @@ impl Worker {
     }
 
     fn damaged(&self, damage: &Damage) {
-        // A life that ended is followed by one that finds it again.
+        // If this incarnation has stopped, the next one finds the damage again.
         let _ = self.myself.cast(ScrubberMessage::Damaged(damage.clone()));
     }
 
@@ -421,24 +413,24 @@ impl Worker {
         }
     }
 
-    /// Whether the replica here cannot begin; one that follows writes its own snapshot soon.
+    /// Returns true if the local replica cannot start. A running replica will soon write a new snapshot itself.
     fn is_stuck(&self) -> bool {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         site.board.standing(*shard).is_some_and(|standing| standing.phase != Phase::Serving)
     }
 
-    /// Has a newer snapshot copied, with its segments, from which the replica begins anew.
+    /// Fetches a newer snapshot and its segments, for the replica to restart from.
     async fn copy_newer(&self, damaged: Index) -> Result<(), String> {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         let (tell, told) = oneshot::channel();
         let reply = FetchReply::new(move |outcome| drop(tell.send(outcome)));
         let ask = FetcherMessage::Fetch { at_least: damaged, sources: self.sources(), reply };
-        // A fetcher that is not there drops the reply, which says so.
+        // If the fetcher is not running, the reply is dropped and reports an error.
         let _ = fetcher_seat(site, *shard).cast(ask);
-        told.await.map_err(|_| "the copy was interrupted".to_owned())?.map(|_| ())
+        told.await.map_err(|_| "the transfer was interrupted".to_owned())?.map(|_| ())
     }
 
-    /// Where the replica of a shard leads here, has a newer snapshot written by all replicas.
+    /// If the local replica leads a shard, requests a seal so that all replicas write a new snapshot. Returns true if it did.
     fn renew(&self, damaged: Index) -> bool {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         let leads = |standing: Standing| standing.role == Role::Leader && standing.applied >= damaged;
@@ -447,7 +439,7 @@ impl Worker {
         replica.is_some_and(|replica| replica.cast(ReplicaMessage::Seal { let_go: false }).is_ok())
     }
 
-    /// Copies what is whole from whoever has it and puts it in its place.
+    /// Fetches and installs an intact replacement from any node that has one.
     async fn copy(&self, wanted: Wanted) -> Result<Vec<Segment>, String> {
         let mut failed = "there is no other node to copy from".to_owned();
         for round in 0..limits::TRANSFER_ROUNDS_MAX {
@@ -467,7 +459,8 @@ impl Worker {
     async fn copy_from(&self, node: NodeId, wanted: &Wanted) -> Result<Vec<Segment>, String> {
         let manifest = self.manifest(node, true).await?;
         let offers = replacements(node, &manifest, wanted)?;
-        let _place = self.arguments.site.transfers.places().acquire_owned().await.expect("it is never closed");
+        let _place =
+            self.arguments.site.transfers.places().acquire_owned().await.expect("the semaphore is never closed");
         let mut copies = Vec::new();
         for offer in offers {
             self.bring(node, manifest.lease, &offer).await?;
@@ -488,7 +481,7 @@ impl Worker {
         }
     }
 
-    /// Copies a file beside those that it shall replace.
+    /// Downloads a file next to the ones that it will replace.
     async fn bring(&self, node: NodeId, lease: u64, offer: &Offer) -> Result<(), String> {
         let site = &self.arguments.site;
         let name = repair::copy_name(&offer.name());
@@ -499,7 +492,7 @@ impl Worker {
             let call = site.links.call(node, Method::Chunk, question.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let piece = call.await.map_err(|error| error.to_string())?;
             if piece.len() != question.length as usize {
-                return Err(format!("node {node} answers with {} bytes of {}", piece.len(), question.length));
+                return Err(format!("node {node} sent {} bytes instead of {}", piece.len(), question.length));
             }
             site.metrics.transferred("fetched", piece.len() as u64);
             let (name, bytes, offset) = (name.clone(), offer.bytes(), question.offset);
@@ -508,7 +501,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Has the replica of this node read from these files from now on.
+    /// Switches the local replica to these segment files.
     fn serve_from(&self, segments: Vec<Segment>) {
         self.tell(ReplicaMessage::Repaired(segments.into_iter().map(Arc::new).collect()));
     }
@@ -516,7 +509,7 @@ impl Worker {
     fn tell(&self, message: ReplicaMessage) {
         let ScrubberArguments { shard, site, .. } = &self.arguments;
         if let Some(replica) = site.board.replica(*shard) {
-            // One that is not running reads the files when it starts.
+            // A replica that is not running opens the files when it starts.
             let _ = replica.cast(message);
         }
     }

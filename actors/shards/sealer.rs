@@ -1,12 +1,12 @@
-//! `shard-N/sealer`: turns the records of one seal into a sealed segment on disk, and older segments into one.
+//! The `shard-N/sealer` actor: writes the records of a seal as a segment, and compacts older segments.
 //!
-//! Parent: `shard-N`. Its replica gives it one seal at a time. It answers with the segment, and then with the one that older segments
-//! became, if the seal asks for that. Encoding, proof and writing run on a worker thread. Merges have a thread of their own, so
-//! that no head waits behind one. If a segment is too damaged to be merged, the scrubber is told.
+//! Parent: `shard-N`. The replica sends it one job at a time. Encoding, verification and writing run on a worker thread. Compactions have
+//! their own thread, so that no head waits behind one. A damaged compaction input is reported to the scrubber.
 //!
-//! On a follower it fetches the leader's blocks and only proves them. It encodes for itself where the leader is slow, gone or wrong.
+//! On a follower, it fetches the leader's blocks and only verifies them. It encodes its own if the leader is slow or unreachable, or if
+//! verification fails.
 //!
-//! A restart loses the work at hand. The replica gives it out again when a new life of the sealer is there.
+//! A restart loses the current job. The replica sends it again when the sealer has restarted.
 
 use std::sync::{Arc, OnceLock};
 
@@ -26,29 +26,27 @@ use crate::site::Site;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, Own};
 
-/// What a sealer does.
 #[derive(Debug)]
 pub enum SealerMessage {
-    /// Write the segment of this seal.
+    /// Writes the seal's segment.
     Seal(Order),
-    /// Merge these segments, which this seal names.
+    /// Compacts these segments, as the seal requests.
     Merge(Order, Vec<Arc<Segment>>),
 }
 
-/// One seal, as a replica gives it out.
+/// A job for the sealer.
 #[derive(Debug)]
 pub struct Order {
-    /// What was cut.
     pub work: Arc<SealWork>,
-    /// The other node that leads the shard, if one does.
+    /// The leader's node, if it is known and is not this node.
     pub leader: Option<NodeId>,
-    /// Shared by all orders of this seal.
+    /// Shared by all jobs of this seal.
     pub done: Arc<Done>,
-    /// The life of the replica that waits.
+    /// The replica incarnation that waits for the result.
     pub reply: Own<ReplicaMessage>,
 }
 
-/// What was written for a seal. An order that comes again must not write it again: the leader's bytes may differ from this node's, and
+/// The segments already written for a seal. A repeated job must not write them again: the leader's bytes may differ from this node's, and
 /// the manifest has the hash of the first file.
 #[derive(Debug, Default)]
 pub struct Done {
@@ -57,29 +55,22 @@ pub struct Done {
 }
 
 impl Done {
-    /// The segment with this first and last offset, once it is written.
+    /// Returns the segment with this first and last offset, if it has been written.
     pub fn segment(&self, offsets: (Offset, Offset)) -> Option<Arc<Segment>> {
         let mut written = self.head.get().and_then(Written::head).into_iter().chain(self.merged.get());
         written.find(|segment| (segment.meta().from, segment.meta().to) == offsets).cloned()
     }
 }
 
-/// Runs one sealer.
 #[derive(Debug)]
 pub struct Sealer;
 
-/// What a sealer starts with.
 #[derive(Clone, Debug)]
 pub struct SealerArguments {
-    /// The shard.
     pub shard: ShardId,
-    /// Its replica.
     pub replica: Address<ReplicaMessage>,
-    /// Looks at what is damaged.
     pub scrubber: Address<ScrubberMessage>,
-    /// The shard's folder.
     pub folder: Folder,
-    /// Disk, threads, links and counters.
     pub site: Site,
 }
 
@@ -93,7 +84,7 @@ impl Actor for Sealer {
         _: &Own<SealerMessage>,
         arguments: SealerArguments,
     ) -> Result<SealerArguments, ActorError> {
-        // A replica that is not there yet gives its work out when it has some.
+        // A replica that is not running yet has no job to resend.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Segment));
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Compaction));
         Ok(arguments)
@@ -132,10 +123,10 @@ impl SealerArguments {
     fn merge(&self, order: Order, segments: Vec<Arc<Segment>>) {
         let (offsets, through, this) = (order.work.merge(), order.work.through(), self.clone());
         let (fetching, Order { done, reply, .. }) = (self.fetch(&order, offsets), order);
-        self.folder.run_after(&self.site.env, Lane::Merge, &reply, "merging", fetching, move |fetched| {
+        self.folder.run_after(&self.site.env, Lane::Merge, &reply, "compaction", fetching, move |fetched| {
             let merged = once(&done.merged, || this.write_merged(through, &segments, fetched)).map_err(|error| {
                 told(this.shard, &error);
-                // A scrubber that does not run now looks at every file soon after it starts.
+                // A scrubber that is not running checks every file soon after it starts.
                 error
                     .damaged()
                     .inspect(|offset| drop(this.scrubber.cast(ScrubberMessage::Look(Suspect::Segment(*offset)))))
@@ -162,7 +153,7 @@ impl SealerArguments {
         if written.bytes() > 0 {
             tracing::info!(name: "segment_sealed", %shard, index, bytes = written.bytes(), "segment written");
         } else {
-            tracing::debug!(%shard, index, "retention left nothing to write");
+            tracing::debug!(%shard, index, "no records to seal; no segment written");
         }
         Ok(written)
     }
@@ -179,38 +170,38 @@ impl SealerArguments {
         let merged = adopted.map_or_else(|| machine::merge(&self.site.env.disk, shard, segments), Ok)?;
         let bytes = merged.meta().bytes;
         self.site.metrics.merged(bytes, started.elapsed());
-        tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments merged");
+        tracing::info!(name: "segments_compacted", %shard, index = through.0, segments = segments.len(), bytes, "segments compacted");
         Ok(merged)
     }
 
-    /// The leader's segment, proven and written; `None` where this node has to encode its own.
+    /// Verifies and writes the leader's segment. Returns `None` if this node must encode its own.
     fn adopt(&self, offsets: (Offset, Offset), digest: u128, fetched: Fetched) -> Option<Arc<Segment>> {
         let shard = self.shard;
         match machine::adopt(&*self.site.env.disk, shard, offsets, digest, fetched.blocks) {
             Ok(segment) => {
                 self.site.metrics.adopted(segment.meta().bytes);
-                tracing::debug!(name: "leader_segment_adopted", %shard, "the leader's segment is proven");
+                tracing::debug!(name: "leader_segment_adopted", %shard, "verified the leader's segment");
                 Some(segment)
             }
             Err(error) => {
-                tracing::warn!(name: "leader_segment_rejected", %shard, %error, "the leader's segment is not taken, this node encodes its own");
+                tracing::warn!(name: "leader_segment_rejected", %shard, %error, "rejected the leader's segment; encoding it locally");
                 None
             }
         }
     }
 }
 
-/// Writes something unless that was done. The folder lets one piece of work run at a time.
+/// Calls `write` unless its result is cached. There is no race, because the directory lock admits one job at a time.
 fn once<T: Clone>(done: &OnceLock<T>, write: impl FnOnce() -> Result<T, MachineError>) -> Result<T, MachineError> {
     let written = done.get().cloned().map_or_else(write, Ok)?;
     Ok(done.get_or_init(|| written).clone())
 }
 
-/// Says why segments stay as they are. What a disk refuses or has damaged happens; records that do not add up must not.
+/// Logs a failed compaction. Disk errors and damaged files are expected, but output that fails verification is a bug.
 fn told(shard: ShardId, error: &MachineError) {
     if matches!(error, MachineError::Shard(error) if error.class() == Class::Fatal) {
-        tracing::error!(name: "compaction_mismatch", %shard, %error, "a merge does not hold what its segments do, which stay");
+        tracing::error!(name: "compaction_mismatch", %shard, %error, "compaction output does not match its inputs; keeping the inputs");
     } else {
-        tracing::warn!(name: "compaction_failed", %shard, %error, "segments cannot be merged and stay as they are");
+        tracing::warn!(name: "compaction_failed", %shard, %error, "compaction failed; keeping the input segments");
     }
 }

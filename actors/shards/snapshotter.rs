@@ -1,11 +1,11 @@
-//! `GROUP/snapshotter`: writes the snapshot file of a group and registers it.
+//! The `GROUP/snapshotter` actor: writes a group's snapshot files.
 //!
-//! Parent: `shard-N` or `metadata`. Its replica gives it one snapshot at a time, and hears when the file is durable under its name.
-//! Then it removes the segments that the snapshot does not name any more, because retention ended them or they were merged. Those that
-//! are being copied go later.
+//! Parent: `shard-N` or `metadata`. The replica sends it one snapshot at a time, and is notified when the file is durable under its final
+//! name. The snapshotter then deletes the segments that the snapshot no longer lists because they expired or were compacted. Segments that
+//! are leased to a transfer are deleted later.
 //!
-//! A restart loses the work at hand. The replica gives it out again when a new life of the snapshotter is there. Files that were to
-//! be removed wait for the next snapshot, or for the replica's next start.
+//! A restart loses the current job. The replica sends it again when the snapshotter has restarted. Pending deletions wait for the next
+//! snapshot or the replica's next start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,53 +24,43 @@ use crate::messages::ReplicaMessage;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, Own};
 
-/// What a snapshotter does.
 #[derive(Debug)]
 pub enum SnapshotterMessage {
-    /// Write the snapshot of this seal.
+    /// Writes the snapshot of a seal.
     Write {
-        /// What was cut.
         work: Arc<SealWork>,
-        /// Every segment of the shard, the one of this seal included; empty for the metadata group.
+        /// All segments of the shard, including this seal's. Empty for the metadata group.
         manifest: Vec<SegmentMeta>,
-        /// Segments whose records it names in another.
+        /// Offset ranges of segments that the manifest replaces with others.
         replaced: BTreeSet<(Offset, Offset)>,
-        /// The members of the group as of the seal.
+        /// The group's members at the seal.
         members: Members,
-        /// The life of the replica that waits.
+        /// The replica incarnation that waits for the result.
         reply: Own<ReplicaMessage>,
     },
-    /// Remove segments that a durable snapshot does not name any more.
-    Remove {
-        /// The shard.
-        shard: ShardId,
-        /// They.
-        gone: Gone,
-    },
-    /// They were removed, but for so many that are being copied, or why not.
+    /// Deletes segments that a durable snapshot no longer lists.
+    Remove { shard: ShardId, gone: Gone },
+    /// A deletion attempt ended.
     Removed {
-        /// The shard.
         shard: ShardId,
-        /// They.
         gone: Gone,
-        /// Files that are left.
+        /// The number of files that remain because they are leased.
         left: Result<usize, MachineError>,
     },
-    /// Work for this life panicked on a worker thread; named, for the tree.
+    /// A job of this incarnation panicked on a worker thread. Contains the job's name, for the supervision tree.
     WorkPanicked(&'static str),
 }
 
-/// Segments that no snapshot names any more.
+/// Segments that no snapshot lists any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gone {
-    /// The first offset that stays: retention ended what is below.
+    /// Retention dropped all segments below this offset.
     first: Offset,
-    /// Those whose records are in another.
+    /// Offset ranges of segments whose records are in another segment.
     replaced: BTreeSet<(Offset, Offset)>,
 }
 
 impl Gone {
-    /// Those below an offset, and some by their offsets.
     pub fn new(first: Offset, replaced: BTreeSet<(Offset, Offset)>) -> Self {
         Self { first, replaced }
     }
@@ -88,26 +78,20 @@ impl Gone {
     }
 }
 
-/// Runs one snapshotter.
 #[derive(Debug)]
 pub struct Snapshotter;
 
-/// What a snapshotter starts with.
 #[derive(Debug)]
 pub struct SnapshotterArguments {
-    /// Its replica.
     pub replica: Address<ReplicaMessage>,
-    /// The group's folder.
     pub folder: Folder,
-    /// Disk and threads.
     pub env: Env,
 }
 
-/// The state of a snapshotter.
 #[derive(Debug)]
 pub struct SnapshotterState {
     arguments: SnapshotterArguments,
-    /// The removal that waits for its next trial.
+    /// The deletion that is waiting to be retried, and its timer.
     retry: Option<(Gone, JoinHandle<()>)>,
 }
 
@@ -121,7 +105,7 @@ impl Actor for Snapshotter {
         _: &Own<SnapshotterMessage>,
         arguments: SnapshotterArguments,
     ) -> Result<SnapshotterState, ActorError> {
-        // A replica that is not there yet gives its work out when it has some.
+        // A replica that is not running yet has no job to resend.
         let _ = arguments.replica.cast(ReplicaMessage::WorkerStarted(SealStage::Snapshot));
         Ok(SnapshotterState { arguments, retry: None })
     }
@@ -142,7 +126,7 @@ impl Actor for Snapshotter {
                     let outcome = work.write_snapshot(&disk, manifest, &members);
                     let gone = Gone::new(work.first_offset(), replaced);
                     if outcome.is_ok() && gone != Gone::default() {
-                        // Where this life has ended, the next start of the replica removes them.
+                        // If this incarnation has stopped, the replica deletes the files at its next start.
                         let _ = myself.cast(SnapshotterMessage::Remove { shard: work.shard(), gone });
                     }
                     ReplicaMessage::SnapshotWritten { through, outcome }
@@ -165,7 +149,7 @@ impl Actor for Snapshotter {
 }
 
 impl SnapshotterState {
-    /// What is being copied, and what the disk refused, is tried again; one trial at a time waits, for all that is left.
+    /// Schedules a retry if files are leased or the deletion failed. All pending deletions share one timer.
     fn removed(
         &mut self,
         myself: &Own<SnapshotterMessage>,
@@ -174,7 +158,7 @@ impl SnapshotterState {
         left: Result<usize, MachineError>,
     ) {
         if let Err(error) = &left {
-            tracing::warn!(%shard, %error, "segments that no snapshot names are not removed yet");
+            tracing::warn!(%shard, %error, "cannot delete obsolete segments; will retry");
         }
         if matches!(left, Ok(0)) {
             return;

@@ -1,35 +1,35 @@
-//! The payload of a shard's entry, as it travels, is logged and is applied. It does not know what a shard makes of it.
+//! The encoding of a shard's commands, as they are sent to peers and stored in the Raft log.
 //!
-//! All numbers little-endian. Header, 16 bytes:
-//!
-//! ```text
-//!  0 u8  magic and version, 0xB1       1 u8  kind       2 u16 zero
-//!               kinds: 1 batch, 2 seal, 3 drop, 4 forget, 5 batch of which a part may be stored, 6 the same with bounds
-//!  4 u32 crc32c of bytes 0..4 and 16..: everything but the stamp
-//!  8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader stamps it
-//! ```
-//!
-//! A batch goes on with a u32 number of sub-batches, and of each:
+//! All numbers are little-endian. Every command starts with a 16-byte header:
 //!
 //! ```text
-//!  0 u128 key   16 u64 hash of the request's body   24 u32 part   28 u32 length   32 the batch (block kind 0)
+//!   0 u8  magic and version, 0xB1
+//!   1 u8  tag (kind): 1 batch, 2 seal, 3 drop, 4 forget, 5 batch that may be stored partially, 6 like 5 with stream limits
+//!   2 u16 zero
+//!   4 u32 crc32c of bytes 0..4 and 16.., which is everything except the stamp
+//!   8 u64 stamp: shard time in milliseconds since the Unix epoch; 0 until the leader sets it
 //! ```
 //!
-//! The highest bit of the part is set where the records come from a backup. In a batch with bounds each sub-batch has 36 bytes before
-//! its batch: the last are a u32, how many streams the tenant may have in the shard and 1 more, or 0 where the shard's own bound is
-//! enough.
+//! A batch continues with a u32 count of sub-batches, each laid out as:
 //!
-//! A seal goes on with a u32 version of the sealed encoding, 1, and a u64 hold. It cuts at its own index. One that also has
-//! older segments merged goes on with the u64 first and the u64 last offset of their records.
+//! ```text
+//!   0 u128 key   16 u64 hash of the request body   24 u32 part   28 u32 length   32 the batch (block kind 0)
+//! ```
 //!
-//! A drop goes on with a u64 offset: what is below it is gone.
+//! The highest bit of the part is set if the records come from a backup. With tag 6, a u32 follows the length: the tenant's stream limit in
+//! this shard plus 1, or 0 to use the shard's default limit.
 //!
-//! To forget goes on with a u64: so many idempotency keys stay, the newest.
+//! A seal continues with a u32 version of the sealed encoding (1) and the u64 `hold` index. It cuts the head at its own index. If it also
+//! compacts older segments, their first and last offset follow as two u64s.
 //!
-//! Kinds from 4 on are misread by builds that do not know them: [`Command::log_version`] says which log they need, and a leader
-//! proposes them only in a cluster whose level allows them.
+//! A drop continues with a u64 offset, below which records are dropped.
 //!
-//! An empty payload is a leader's first entry and no command.
+//! A forget continues with a u64: the number of newest idempotency keys to keep.
+//!
+//! Older builds skip tags from 4 on as malformed. [`Command::log_version`] returns the WAL version that keeps those builds from reading
+//! such an entry, and a leader proposes one only if the cluster version allows it. This build stops on a tag that it does not know.
+//!
+//! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
 
@@ -53,90 +53,89 @@ const ENCODING: u32 = 1;
 const PLAIN_SEAL: usize = 12;
 const MERGING_SEAL: usize = PLAIN_SEAL + 16;
 const RESTORED: u32 = 1 << 31;
-/// The version of a log that may hold every kind.
+/// The WAL version that supports every tag.
 const LATER_LOG: u32 = 3;
 
-/// One part of one request, for one shard.
+/// One part of one ingest request, addressed to one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubBatch {
     /// The request's idempotency key.
     pub key: Key,
-    /// A hash of the request's body: the same key with another one is a conflict.
+    /// A hash of the request body. Reusing a key with a different body is a conflict.
     pub body: u64,
-    /// Which part of the request's share of this shard, from 0.
+    /// The number of this part among the request's parts for this shard, from 0.
     pub part: u32,
-    /// Whether the records come from a backup: all their streams were active once, though maybe not at the same time,
-    /// and none counts as active for it.
+    /// True if the records come from a backup. Their streams were admitted once, though perhaps not all at the same time, so they bypass
+    /// the stream limit and do not count as active.
     pub restored: bool,
-    /// How many streams the tenant may have in the shard, where it may have fewer than others.
+    /// The tenant's stream limit in this shard, if it has its own.
     pub streams_max: Option<u32>,
-    /// The encoded batch.
     pub batch: Bytes,
 }
 
-/// What an entry asks of a shard.
+/// A decoded shard command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Store these records.
+    /// Stores records.
     Batch {
         /// Shard time, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// The parts, in order.
         subs: Vec<SubBatch>,
-        /// Whether of a part that has streams beyond the tenant's bound the others are stored.
+        /// If true, a part that exceeds the tenant's stream limit is stored without the excess streams instead of being refused.
         in_part: bool,
     },
-    /// Cut the head at this entry.
+    /// Cuts the head at this entry.
     Seal {
         /// Shard time, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// The last entry that every replica had when the leader proposed: logs keep what comes after it, for the
-        /// replica that is behind.
+        /// The last entry that all responsive replicas had when the seal was proposed. Later entries stay in the Raft log for lagging
+        /// replicas.
         hold: Index,
-        /// The first and the last offset of older segments that become one.
+        /// The first and last offset of older segments to compact.
         merge: Option<(Offset, Offset)>,
     },
-    /// Forget every record below an offset where a seal cut: the retention is over for all of them.
+    /// Drops the expired records below an offset at which a seal cut the head.
     Drop {
         /// Shard time, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// The first offset that stays.
+        /// The first offset to keep.
         below: Offset,
     },
-    /// Forget the oldest idempotency keys.
+    /// Evicts the oldest idempotency keys.
     Forget {
         /// Shard time, in milliseconds since the Unix epoch.
         stamp: u64,
-        /// How many stay.
+        /// The number of keys to keep.
         keep: u64,
     },
 }
 
 impl Command {
-    /// Bytes that a sub-batch adds to a payload beside those of its batch.
+    /// The maximum size of a sub-batch header.
     pub const SUB_BATCH_OVERHEAD: usize = SUB + BOUND;
-    /// Bytes of a batch payload without sub-batches.
+    /// The size of a batch command without its sub-batches.
     pub const BATCH_OVERHEAD: usize = HEAD + 4;
 
-    /// The payload of a batch, not yet stamped.
+    /// Encodes an unstamped batch command.
     ///
     /// # Panics
-    /// Where there is no sub-batch or more than `SUB_BATCHES_MAX`.
+    /// Panics if there are no sub-batches or more than `SUB_BATCHES_MAX`.
     pub fn encode_batch(subs: &[SubBatch]) -> Bytes {
         Self::encode_subs(BATCH, subs)
     }
 
-    /// The same of a batch whose parts may be stored without the streams that are beyond the tenant's bound.
-    ///
-    /// # Panics
-    /// As [`Command::encode_batch`].
+    /// Like [`Command::encode_batch`], but lets a part be stored without the streams that exceed the tenant's limit.
     pub fn encode_batch_in_part(subs: &[SubBatch]) -> Bytes {
         let is_bounded = subs.iter().any(|sub| sub.streams_max.is_some());
         Self::encode_subs(if is_bounded { BATCH_WITH_BOUNDS } else { BATCH_IN_PART }, subs)
     }
 
     fn encode_subs(kind: u8, subs: &[SubBatch]) -> Bytes {
-        assert!((1..=SUB_BATCHES_MAX).contains(&subs.len()), "an entry of {} sub-batches", subs.len());
+        assert!(
+            (1..=SUB_BATCHES_MAX).contains(&subs.len()),
+            "invalid number of sub-batches in one entry: {}",
+            subs.len()
+        );
         let len: usize = subs.iter().map(|sub| sub_head(kind) + sub.batch.len()).sum();
         let mut out = begin(kind, 4 + len);
         out.extend_from_slice(&size(subs.len()));
@@ -154,12 +153,12 @@ impl Command {
         finish(out)
     }
 
-    /// The payload of a seal, not yet stamped.
+    /// Encodes an unstamped seal command.
     pub fn encode_seal(hold: Index) -> Bytes {
         Self::encode_merging_seal(hold, None)
     }
 
-    /// The payload of a seal that also has the segments between two offsets merged, not yet stamped.
+    /// Encodes an unstamped seal command that optionally compacts the segments in an offset range.
     pub fn encode_merging_seal(hold: Index, merge: Option<(Offset, Offset)>) -> Bytes {
         let mut out = begin(SEAL, MERGING_SEAL);
         out.extend_from_slice(&ENCODING.to_le_bytes());
@@ -171,37 +170,37 @@ impl Command {
         finish(out)
     }
 
-    /// The payload of a drop, not yet stamped.
+    /// Encodes an unstamped drop command.
     pub fn encode_drop(below: Offset) -> Bytes {
         let mut out = begin(DROP, 8);
         out.extend_from_slice(&below.0.to_le_bytes());
         finish(out)
     }
 
-    /// The payload that forgets all but so many idempotency keys, not yet stamped.
+    /// Encodes an unstamped command that evicts all but the newest `keep` idempotency keys.
     pub fn encode_forget(keep: u64) -> Bytes {
         let mut out = begin(FORGET, 8);
         out.extend_from_slice(&keep.to_le_bytes());
         finish(out)
     }
 
-    /// The version that a log must have to hold this payload, so that no build reads it that would take it for nothing.
+    /// Returns the WAL version needed to store this payload, which locks out builds that would skip it.
     pub fn log_version(payload: &[u8]) -> u32 {
         let is_later = payload.get(1).is_some_and(|kind| *kind >= FORGET);
         if payload.first() == Some(&MAGIC) && is_later { LATER_LOG } else { 0 }
     }
 
-    /// The payload with the leader's shard time, in milliseconds; in place where nobody else holds the bytes.
+    /// Writes the leader's shard time, in milliseconds, into the payload. Does not copy the bytes unless they are shared.
     ///
     /// # Panics
-    /// Where it is shorter than a header: the caller decoded or encoded it before.
+    /// Panics if the payload is shorter than a header.
     pub fn stamp(payload: Bytes, milliseconds: u64) -> Bytes {
         let mut bytes: Vec<u8> = payload.into();
         bytes[8..HEAD].copy_from_slice(&milliseconds.to_le_bytes());
         bytes.into()
     }
 
-    /// Raw bytes of lines and metadata that a payload says it holds: what it adds to a head. Nothing of it is checked.
+    /// Returns the raw bytes of lines and metadata that the payload would add to the head, according to its unverified headers.
     pub fn raw_bytes(payload: &[u8]) -> u64 {
         let (mut at, mut all) = (HEAD + 4, 0_u64);
         let Some(kind @ &(BATCH | BATCH_IN_PART | BATCH_WITH_BOUNDS)) = payload.get(1) else { return 0 };
@@ -224,7 +223,7 @@ impl Command {
         Err(ShardError::UnknownCommand { tag: *tag })
     }
 
-    /// Reads a payload; the batches share its bytes. Their own content is not looked at.
+    /// Decodes a payload. The sub-batches share its bytes, and their contents are not validated.
     pub fn decode(payload: &Bytes) -> Result<Self, ShardError> {
         Self::check_tag(payload)?;
         let malformed = |part| ShardError::Malformed { part };
@@ -284,7 +283,7 @@ fn decode_seal(body: &[u8]) -> Option<(Index, Option<(Offset, Offset)>)> {
     known.then(|| (Index(number(4)), merge))
 }
 
-/// Bytes before the batch of a sub-batch.
+/// Returns the size of a sub-batch header.
 const fn sub_head(kind: u8) -> usize {
     if kind == BATCH_WITH_BOUNDS { SUB + BOUND } else { SUB }
 }
@@ -320,9 +319,9 @@ fn decode_subs(kind: u8, payload: &Bytes) -> Option<Vec<SubBatch>> {
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("within the fixed part")
+    bytes[at..at + N].try_into().expect("the field is within the checked length")
 }
 
 fn size(len: usize) -> [u8; 4] {
-    u32::try_from(len).expect("an entry is far below 4 GiB").to_le_bytes()
+    u32::try_from(len).expect("an entry is much smaller than 4 GiB").to_le_bytes()
 }

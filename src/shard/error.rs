@@ -1,78 +1,61 @@
-//! What can go wrong with a shard's state.
+//! Errors of the shard state machine.
 
 use crate::block::BlockError;
 use crate::class::Class;
 use crate::entry::Position;
 use crate::id::{Index, Offset, ShardId, Term};
 
-/// Why a shard could not do what was asked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShardError {
-    /// An entry's payload is no command.
-    #[error("entry is no command of a shard: {part}")]
+    /// An entry's payload is not a valid command.
+    #[error("malformed shard command: invalid {part}")]
     Malformed {
-        /// What does not fit.
+        /// The invalid field.
         part: &'static str,
     },
     /// An entry has a valid checksum and a command tag that this build does not know. Skipping it would make replicas diverge.
     #[error("unknown shard command tag {tag}, probably written by a newer build; upgrade this node")]
     UnknownCommand { tag: u8 },
-    /// An entry came twice or below what was applied.
-    #[error("{shard}: entry {index} of term {term} after entry {} of term {}", applied.index, applied.term)]
-    OutOfOrder {
-        /// The shard.
-        shard: ShardId,
-        /// What was applied last.
-        applied: Position,
-        /// The entry's index.
-        index: Index,
-        /// The entry's term.
-        term: Term,
-    },
-    /// A snapshot's pieces do not decode, although their checksums are right.
+    /// An entry was applied twice or out of order.
+    #[error("{shard}: entry {index} of term {term} is out of order; the last applied entry is {} of term {}", applied.index, applied.term)]
+    OutOfOrder { shard: ShardId, applied: Position, index: Index, term: Term },
+    /// A snapshot has valid checksums but invalid contents.
     #[error("snapshot is malformed: {part}")]
     Snapshot {
-        /// What does not fit.
+        /// The invalid section.
         part: &'static str,
     },
-    /// A batch of the head does not decode.
+    /// A batch in the head cannot be decoded.
     #[error("{shard}: batch at offset {offset} is damaged: {source}")]
     Damaged {
-        /// The shard.
         shard: ShardId,
         /// The offset of the batch's first record.
         offset: Offset,
-        /// What is wrong with it.
         source: BlockError,
     },
-    /// A block that was just encoded does not decode.
-    #[error("{shard}: a sealed block does not decode: {source}")]
-    Unreadable {
-        /// The shard.
-        shard: ShardId,
-        /// What is wrong with it.
-        source: BlockError,
-    },
-    /// Sealed blocks decode to other records than were applied. The log must not be trimmed.
+    /// A sealed block cannot be decoded or is inconsistent.
+    #[error("{shard}: cannot decode a sealed block: {source}")]
+    Unreadable { shard: ShardId, source: BlockError },
+    /// Sealed blocks do not decode to the applied records. The Raft log must not be trimmed.
     #[error(
-        "{shard}: sealed blocks hold {found_rows} records of digest {found:032x}, applied were {rows} of {expected:032x}"
+        "{shard}: segment verification failed: found {found_rows} records with digest {found:032x}, expected {rows} with digest \
+         {expected:032x}"
     )]
     Unproven {
-        /// The shard.
         shard: ShardId,
-        /// Records applied.
+        /// The expected number of records.
         rows: u64,
-        /// Their digest.
+        /// The expected digest.
         expected: u128,
-        /// Records decoded.
+        /// The number of records decoded.
         found_rows: u64,
-        /// Their digest.
+        /// The digest of the decoded records.
         found: u128,
     },
 }
 
 impl ShardError {
-    /// Foreign bytes are refused; a state that contradicts itself stops the shard.
+    /// Invalid input is refused. An inconsistent state or an unknown command stops the replica.
     pub fn class(&self) -> Class {
         match self {
             Self::Malformed { .. } => Class::Refuse,

@@ -1,4 +1,4 @@
-//! Proves blocks that another replica sealed or merged. They are held to what this replica knows by itself, as its own would be.
+//! Verifies blocks that another replica sealed or compacted against this replica's own digest.
 
 use bytes::Bytes;
 
@@ -6,10 +6,7 @@ use super::ShardError;
 use super::seal::{Digest, SealedBlock, check_span, join, prove};
 use crate::id::{Offset, ShardId};
 
-/// Decodes the blocks of a segment. They must hold the records from the first to the last of `offsets`, which have this digest. Blocking.
-///
-/// # Errors
-/// A block does not decode, or the records are others.
+/// Decodes the blocks of a segment and checks that they hold exactly the offsets `from` to `to`, with this digest. Blocking.
 pub fn prove_fetched(
     shard: ShardId,
     (from, to): (Offset, Offset),

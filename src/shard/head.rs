@@ -1,10 +1,10 @@
-//! The head: batches that are applied and in no registered segment, as they were encoded.
+//! The head: applied batches that are not yet in a registered segment, kept in their encoded form.
 //!
-//! Batches are kept in shared pieces, so that a reader's view is a copy of pointers to pieces. A seal ends a piece:
-//! what it cut and what came after never share one.
+//! Batches are stored in shared chunks, so a reader's view copies only chunk pointers. A seal closes the current chunk, so no chunk has
+//! batches from both sides of a seal.
 //!
-//! Small batches are joined as they come, so that requests of one record cost no more than the same records in one. A view that was
-//! taken before keeps the small ones. Only this replica's memory changes: offsets, order and what a seal cuts stay the same.
+//! Small batches are joined as they arrive, so that many one-record requests use no more memory than one large request. Existing views keep
+//! the small batches. Joining affects only this replica's memory, not offsets, order or what a seal cuts.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -17,14 +17,14 @@ use crate::block::rows::{Projection, Rows, Stream, Summary};
 use crate::id::{Index, Offset};
 use crate::limits::{BATCH_ROWS_MAX, BATCHES_PER_CHUNK, JOINED_BATCHES, JOINED_BYTES_MAX, JOINED_RAW_BYTES_MAX};
 
-/// One batch with its place.
+/// A batch in the head, with its first offset and entry index.
 #[derive(Clone, Debug)]
 pub struct HeadBatch {
     base: Offset,
     index: Index,
     time: u64,
     l0: L0,
-    /// Made when an id is first looked for.
+    /// A filter of the ids in the lines, built on the first id lookup.
     ids: OnceLock<Filter>,
 }
 
@@ -33,7 +33,7 @@ impl HeadBatch {
         Self { base, index, time, l0, ids: OnceLock::new() }
     }
 
-    /// The offset of its first record.
+    /// Returns the offset of its first record.
     pub fn base(&self) -> Offset {
         self.base
     }
@@ -43,22 +43,21 @@ impl HeadBatch {
         Offset(self.base.0 + u64::from(self.l0.len()))
     }
 
-    /// The entry it came with; the last of them where it was joined.
+    /// Returns the index of its entry. For a joined batch, this is the last entry.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// What it spans.
     pub fn summary(&self) -> Summary {
         self.l0.summary(self.base.0)
     }
 
-    /// Its distinct streams.
+    /// Returns its distinct streams.
     pub fn streams(&self) -> &[Stream] {
         self.l0.streams()
     }
 
-    /// Whether its lines may hold all of these ids: `false` is certain. The first who asks has them all looked through.
+    /// Returns false if the lines certainly do not contain all of these ids. The first call scans all lines to build the filter.
     pub fn may_hold(&self, ids: &Ids) -> Result<bool, BlockError> {
         let filter = match self.ids.get() {
             Some(filter) => filter,
@@ -70,24 +69,24 @@ impl HeadBatch {
         ids.may_be_in(filter, filter.len())
     }
 
-    /// Its records, of which each column is read when it is first needed.
+    /// Returns its records, with each column decoded lazily.
     pub fn records(&self) -> Result<Records, BlockError> {
         self.l0.records(self.base.0)
     }
 
-    /// What it takes in memory.
+    /// Returns its memory use in bytes.
     pub fn memory(&self) -> u64 {
         size_of::<Self>() as u64 + self.l0.memory()
     }
 
-    /// Whether it is worth to be joined with its neighbours: it takes no more than so many bytes, and as many of its kind make one
-    /// that is read at once.
+    /// Returns true if the batch is small enough to join: it uses at most `bytes_max` bytes, and the joined batch stays within the size
+    /// limits.
     fn is_small(&self, bytes_max: u64) -> bool {
         let (raw, rows) = (self.summary().raw_bytes, self.l0.len() as usize);
         self.memory() <= bytes_max && raw <= JOINED_RAW_BYTES_MAX && rows <= BATCH_ROWS_MAX / JOINED_BATCHES
     }
 
-    /// Decodes its records, in the order of their offsets.
+    /// Decodes its records in offset order.
     pub fn rows(&self, projection: Projection) -> Result<Rows, BlockError> {
         self.l0.rows(self.base.0, projection)
     }
@@ -95,8 +94,8 @@ impl HeadBatch {
 
 pub(super) type Chunk = Arc<Vec<Arc<HeadBatch>>>;
 
-/// One batch of the records of several that follow on each other. `None` where one of them is damaged. Few records are soon joined
-/// again, so they are not packed before.
+/// Joins consecutive batches into one, or returns `None` if one of them is damaged. If each has only one record, the result is not
+/// compressed, because it will soon be joined again.
 fn join(batches: &[Arc<HeadBatch>]) -> Option<HeadBatch> {
     let (first, last) = (batches.first()?, batches.last()?);
     let parts: Vec<&L0> = batches.iter().map(|batch| &batch.l0).collect();
@@ -107,10 +106,10 @@ fn rows(batches: &[Arc<HeadBatch>]) -> usize {
     batches.iter().map(|batch| batch.l0.len() as usize).sum()
 }
 
-/// What batches take: as users sent them, and in memory.
+/// The size of a set of batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// Raw bytes of lines and metadata.
+    /// Uncompressed bytes of lines and metadata.
     pub raw: u64,
     /// Bytes in memory.
     pub memory: u64,
@@ -135,11 +134,11 @@ impl Taken {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Head {
     chunks: VecDeque<Chunk>,
-    /// How many chunks at the end no seal has cut.
+    /// The number of chunks at the end that no seal has cut.
     unsealed: usize,
     all: Taken,
     of_unsealed: Taken,
-    /// The bytes of every entry through it may go: what was in them was joined, or never in the head.
+    /// The last entry whose batch was joined. Payloads through it are no longer needed in memory.
     joined: Index,
 }
 
@@ -167,7 +166,7 @@ impl Head {
         self.of_unsealed.add(taken);
     }
 
-    /// Joins the last batches of the last piece, where that many take no more than so many bytes each.
+    /// Joins the last `JOINED_BATCHES` batches of the last chunk, if each uses at most `bytes_max` bytes.
     fn join_tail(&mut self, bytes_max: u64) {
         let Some(chunk) = self.chunks.back_mut() else { return };
         let tail = chunk.iter().rev().take(JOINED_BATCHES);
@@ -190,12 +189,12 @@ impl Head {
         }
     }
 
-    /// Everything through this entry was joined with others, or is larger than what is joined: the log need not keep it in memory.
+    /// Returns the last entry that the Raft log may evict from memory. Each batch through it was joined or is too large to join.
     pub(super) fn joined(&self) -> Index {
         self.joined
     }
 
-    /// Ends the piece: what was not cut before, in order.
+    /// Closes the current chunk and returns the batches since the previous cut, in order.
     pub(super) fn cut(&mut self) -> HeadView {
         let from = if mutant!(SealCutElsewhere) { 0 } else { self.chunks.len() - self.unsealed };
         (self.unsealed, self.of_unsealed) = (0, Taken::default());
@@ -204,7 +203,7 @@ impl Head {
 
     pub(super) fn sealed(&mut self, through: Index) {
         while self.chunks.len() > self.unsealed && self.chunks[0].last().is_some_and(|last| last.index <= through) {
-            let chunk = self.chunks.pop_front().expect("there is one");
+            let chunk = self.chunks.pop_front().expect("the loop condition checked that a chunk exists");
             chunk.iter().for_each(|batch| self.all.remove(Taken::of(batch)));
         }
         let oldest = self.chunks.front().and_then(|chunk| chunk.first());
@@ -228,24 +227,23 @@ impl Head {
     }
 }
 
-/// The head as it was at one moment; cheap to clone.
+/// An immutable view of the head. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct HeadView {
     chunks: Vec<Chunk>,
 }
 
 impl HeadView {
-    /// The batches, in the order of their offsets.
+    /// Returns the batches in offset order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<HeadBatch>> + Clone {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
-    /// How many batches there are.
+    /// Returns the number of batches.
     pub fn len(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }

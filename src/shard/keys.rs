@@ -1,8 +1,8 @@
-//! The idempotency keys: which parts of which requests are stored, oldest first.
+//! The idempotency keys: a record of which request parts are stored, oldest first.
 //!
-//! A log of what was stored, in frozen pieces that a snapshot shares, and a table of where in it each key stands. Each part of a
-//! request is one entry of its own; the bound counts parts. An entry is kept as it is stored, 44 bytes, little-endian:
-//! `u128 key, u64 body, u32 part, u64 first offset, u64 shard time in milliseconds`.
+//! The keys are an append-only list, in immutable chunks that snapshots share, with a hash table as index. Each part of a request has its
+//! own entry, and the limit counts parts. An entry has the same 44 little-endian bytes in memory and on disk: `u128 key, u64 body hash, u32
+//! part, u64 first offset, u64 shard time in milliseconds`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::limits::{KEYS_PER_CHUNK, SNAPSHOT_VALUE_BYTES_MAX};
 
 const STORED: usize = 44;
 
-/// A part that was stored.
+/// The entry for one stored part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Remembered {
     pub(super) key: Key,
@@ -50,18 +50,18 @@ impl Remembered {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Keys {
     log: Captured,
-    /// How many were remembered before the oldest that still is: what `table` counts from.
+    /// The number of entries evicted so far, which is the sequence number of the oldest entry.
     forgotten: u64,
     table: Table,
 }
 
-/// The log as of one moment; cheap to clone.
+/// The list of entries, oldest first. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Captured {
-    /// Each of `KEYS_PER_CHUNK`.
+    /// Full chunks of `KEYS_PER_CHUNK` entries.
     frozen: VecDeque<Arc<[[u8; STORED]]>>,
     open: Vec<[u8; STORED]>,
-    /// Forgotten entries at the front of the first piece.
+    /// The number of evicted entries at the start of the first chunk.
     skip: usize,
 }
 
@@ -98,7 +98,7 @@ impl Captured {
         }
     }
 
-    /// The stored form, in pieces of at most `SNAPSHOT_VALUE_BYTES_MAX`.
+    /// Encodes the entries in pieces of at most `SNAPSHOT_VALUE_BYTES_MAX` bytes.
     pub(super) fn encode(&self) -> Vec<Bytes> {
         let per_piece = SNAPSHOT_VALUE_BYTES_MAX / STORED;
         let mut pieces = Vec::with_capacity(self.len().div_ceil(per_piece));
@@ -119,23 +119,23 @@ impl Captured {
     }
 }
 
-/// Where keys stand in the log: places that are probed one after the other from the one that the key names. An entry is a number
-/// in the order of remembering, 0 is none. A map of the keys themselves would take five times as much.
+/// A hash table with linear probing that indexes the list. A slot holds an entry's sequence number plus 1, or 0 if it is empty. A map that
+/// stored the keys would use five times as much memory.
 #[derive(Clone, Debug, Default)]
 struct Table {
-    /// As many as a power of two, at most three quarters of them taken.
+    /// The length is a power of two, and at most three quarters of the slots are used.
     places: Vec<u32>,
     taken: usize,
 }
 
-/// Numbers in the table begin anew after so many; far fewer are remembered at once.
+/// Sequence numbers in the table wrap around at this value, which is far above the key limit.
 const NUMBERS: u64 = 1 << 31;
 
 fn number(sequence: u64) -> u32 {
-    u32::try_from(sequence % NUMBERS).expect("below 2^31") + 1
+    u32::try_from(sequence % NUMBERS).expect("the value is below 2^31") + 1
 }
 
-/// The place that a key names. Keys are hashes, but for those that a restore chooses.
+/// Hashes a key to choose its first slot. Most keys are already hashes, but those from a backup restore are not.
 fn named(key: Key) -> usize {
     let folded = (key.0 ^ (key.0 >> 64)) as u64;
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
@@ -146,7 +146,7 @@ impl Table {
         (at + 1) & (self.places.len() - 1)
     }
 
-    /// How far a place lies behind another.
+    /// Returns the number of probe steps from one slot to another.
     fn distance(&self, from: usize, to: usize) -> usize {
         to.wrapping_sub(from) & (self.places.len() - 1)
     }
@@ -181,13 +181,13 @@ impl Keys {
         self.log.len()
     }
 
-    /// Bytes in memory; of pieces that a snapshot shares as well.
+    /// Returns the memory use in bytes, including chunks shared with a snapshot.
     pub(super) fn memory(&self) -> u64 {
         let held = self.log.frozen.len() * KEYS_PER_CHUNK + self.log.open.capacity();
         (held * STORED + self.table.places.len() * size_of::<u32>()) as u64
     }
 
-    /// The body with which a key was used, as far as any of its parts is remembered.
+    /// Returns the body hash that a key was used with, if any of its parts is known.
     pub(super) fn body(&self, key: Key) -> Option<u64> {
         self.find(|known| known.key == key, key).map(|(_, known)| known.body)
     }
@@ -196,7 +196,7 @@ impl Keys {
         self.find(|known| known.key == key && known.part == part, key).map(|(_, known)| known)
     }
 
-    /// The place in the table, and the entry, of the first that fits among those whose key names the same place.
+    /// Returns the slot and the entry of the first match in the key's probe sequence.
     fn find(&self, fits: impl Fn(&Remembered) -> bool, key: Key) -> Option<(usize, Remembered)> {
         let mut at = named(key) & self.table.places.len().checked_sub(1)?;
         while self.table.places[at] != 0 {
@@ -209,14 +209,14 @@ impl Keys {
         None
     }
 
-    /// What stands at a place that is taken.
+    /// Returns the entry for an occupied slot.
     fn entry(&self, at: usize) -> Remembered {
         let behind = (u64::from(self.table.places[at] - 1) + NUMBERS - self.forgotten % NUMBERS) % NUMBERS;
         let known = usize::try_from(behind).ok().and_then(|behind| self.log.get(behind));
-        known.expect("the table names what is remembered")
+        known.expect("every table slot refers to a list entry")
     }
 
-    /// Adds a part that is not known, and forgets the oldest above the bound.
+    /// Adds a new part, and evicts the oldest entries over `bound`.
     pub(super) fn remember(&mut self, remembered: &Remembered, bound: usize) {
         let is_new = self.get(remembered.key, remembered.part).is_none() || mutant!(KeyWithoutPart);
         assert!(is_new, "part {} of a request was stored twice", remembered.part);
@@ -224,7 +224,7 @@ impl Keys {
         self.keep(bound);
     }
 
-    /// Forgets the oldest until no more than so many are left.
+    /// Evicts the oldest entries until at most `bound` remain.
     pub(super) fn keep(&mut self, bound: usize) {
         while self.len() > bound {
             self.forget_oldest();
@@ -241,17 +241,17 @@ impl Keys {
         assert_eq!(self.table.taken, self.log.len(), "the key table and the key list differ after an insert");
     }
 
-    /// Makes the table anew, twice as large as what is remembered needs.
+    /// Rebuilds the table with at least twice as many slots as entries.
     fn size_table(&mut self) {
         let places = (self.len() * 2 + 8).next_power_of_two();
         self.table = Table { places: vec![0; places], taken: 0 };
         for at in 0..self.len() {
-            let known = self.log.get(at).expect("below its length");
+            let known = self.log.get(at).expect("the index is below the length");
             self.table.insert(known.key, self.forgotten + at as u64);
         }
     }
 
-    /// Forgets what was stored before a moment of shard time.
+    /// Evicts the entries that are older than this shard time.
     pub(super) fn forget_before(&mut self, time: u64) {
         while self.log.get(0).is_some_and(|oldest| oldest.time < time) {
             self.forget_oldest();
@@ -260,7 +260,7 @@ impl Keys {
 
     fn forget_oldest(&mut self) {
         let Some(oldest) = self.log.get(0) else { return };
-        let (at, _) = self.find(|known| *known == oldest, oldest.key).expect("what is remembered is in the table");
+        let (at, _) = self.find(|known| *known == oldest, oldest.key).expect("every list entry is in the table");
         self.take_out(at);
         self.log.drop_oldest();
         self.forgotten += 1;
@@ -270,7 +270,7 @@ impl Keys {
         }
     }
 
-    /// Empties a place. Whoever was put further on because of it moves up, so that every key is found without a gap on the way.
+    /// Empties a slot by backward-shift deletion, so that no probe sequence has a gap.
     fn take_out(&mut self, mut hole: usize) {
         let mut at = self.table.next(hole);
         while self.table.places[at] != 0 {
@@ -291,7 +291,7 @@ impl Keys {
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("within one entry")
+    bytes[at..at + N].try_into().expect("the field is within the entry")
 }
 
 #[cfg(test)]
@@ -307,9 +307,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Keys that name the same places stand in each other's way, and any of them may go first.
+        /// Includes keys that hash to the same slot and are evicted in any order.
         #[test]
-        fn the_table_finds_what_a_list_finds(
+        fn the_table_agrees_with_a_plain_list(
             steps in proptest::collection::vec((0_u128..40, 0_u32..3, 0_u64..4), 1..300),
             bound in 1_usize..60,
             clash in any::<bool>(),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_takes_few_bytes_and_the_memory_of_forgotten_ones_is_given_back() {
+    fn keys_are_compact_and_eviction_frees_their_memory() {
         let mut keys = Keys::default();
         for key in 0..100_000_u64 {
             keys.remember(&part(u128::from(key) * 0x1_0000_0001_0001, 0, key), 100_000);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_comes_twice_is_no_snapshot() {
+    fn a_snapshot_with_a_duplicate_or_truncated_entry_is_rejected() {
         let stored = part(1, 0, 1).stored();
         assert!(Keys::decode(&[Bytes::copy_from_slice(&stored)]).is_ok());
         assert!(Keys::decode(&[Bytes::from([stored, stored].concat())]).is_err());

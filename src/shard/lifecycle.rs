@@ -11,7 +11,7 @@
 //! Records leave the head and the Raft log only after the snapshot that lists their segment is durable. The metadata group has no
 //! records, so its seals start at the snapshot stage.
 //!
-//! Compaction never blocks sealing. A node runs one compaction at a time for the shards that it leads, and postpones it under
+//! A seal never depends on its compaction. A node runs one compaction at a time for the shards that it leads, and postpones it under
 //! memory pressure. A replica that cannot compact, because of a damaged segment or a full disk, still seals and keeps the inputs.
 //!
 //! For retention, the leader proposes the first offset to keep, and every replica hides the records below it. The files are deleted
@@ -54,7 +54,7 @@ pub trait LifecycleContext {
     fn slowest_follower(&self) -> Option<Index>;
     /// Returns the registered segments in offset order, including expired ones that the newest snapshot still lists.
     fn segments(&self) -> Vec<SegmentStatus>;
-    /// Returns true if every node with a replica of the shard has disk space for a compaction.
+    /// Returns true if every node with a replica of the shard has disk space for a compaction, and no such peer is stopping.
     fn has_disk_space(&self) -> bool;
     /// Returns true if the heads on any of those nodes are short of memory.
     fn has_memory_pressure(&self) -> bool;
@@ -118,40 +118,21 @@ pub enum CompactionOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The periodic check of whether the head should be sealed. `tick` counts the replica's ticks.
-    SealCheck {
-        tick: u64,
-    },
+    SealCheck { tick: u64 },
     /// The periodic check for expired segments.
-    RetentionCheck {
-        tick: u64,
-    },
+    RetentionCheck { tick: u64 },
     /// The periodic check of the idempotency keys' memory.
-    KeyCheck {
-        tick: u64,
-    },
+    KeyCheck { tick: u64 },
     /// The node requests a seal. With `force_trim` the WAL is full, so the next trim does not wait for slow followers.
-    SealRequested {
-        force_trim: bool,
-    },
+    SealRequested { force_trim: bool },
     /// The response to [`Effect::AcquireCompactionSlot`].
-    CompactionSlot {
-        range: (Offset, Offset),
-        acquired: bool,
-    },
+    CompactionSlot { range: (Offset, Offset), acquired: bool },
     /// The response to [`Effect::ProposeSeal`].
-    SealProposed {
-        ticket: u64,
-    },
+    SealProposed { ticket: u64 },
     /// A proposal of any kind was refused or abandoned.
-    ProposalFailed {
-        ticket: u64,
-    },
+    ProposalFailed { ticket: u64 },
     /// A seal entry was applied. `hold` is the last entry that all responsive replicas had when it was proposed.
-    SealApplied {
-        through: Index,
-        hold: Index,
-        compacts: bool,
-    },
+    SealApplied { through: Index, hold: Index, compacts: bool },
     /// An entry of the metadata group was applied.
     MetadataApplied,
     /// The oldest seal may be sent to a worker: a snapshot transfer ended, or this is the response to [`Effect::Resume`].
@@ -163,48 +144,28 @@ pub enum Event {
     /// The delay of [`Effect::RetryLater`] has passed.
     RetryDue,
     /// The segment is durable. `compact` is true if the seal requests a compaction and its inputs are available.
-    SegmentWritten {
-        through: Index,
-        compact: bool,
-    },
-    CompactionEnded {
-        through: Index,
-        outcome: CompactionOutcome,
-    },
+    SegmentWritten { through: Index, compact: bool },
+    /// The compaction stage ended. The seal continues whatever the outcome.
+    CompactionEnded { through: Index, outcome: CompactionOutcome },
     /// The snapshot is durable.
-    SnapshotWritten {
-        through: Index,
-    },
+    SnapshotWritten { through: Index },
     /// Writing the segment or the snapshot failed.
-    WriteFailed {
-        through: Index,
-        stage: SealStage,
-        class: Class,
-        error: String,
-    },
+    WriteFailed { through: Index, stage: SealStage, class: Class, error: String },
 }
 
 /// An action for the replica actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Try to take the node's compaction slot, and respond with [`Event::CompactionSlot`].
-    AcquireCompactionSlot {
-        range: (Offset, Offset),
-    },
+    AcquireCompactionSlot { range: (Offset, Offset) },
+    /// Give the compaction slot back to the node.
     ReleaseCompactionSlot,
     /// Respond with [`Event::SealProposed`], then propose the seal.
-    ProposeSeal {
-        hold: Index,
-        compaction: Option<(Offset, Offset)>,
-    },
+    ProposeSeal { hold: Index, compaction: Option<(Offset, Offset)> },
     /// Propose to drop the records below this offset.
-    ProposeDrop {
-        below: Offset,
-    },
+    ProposeDrop { below: Offset },
     /// Propose to evict all but the newest `keep` idempotency keys.
-    ProposeKeyEviction {
-        keep: u64,
-    },
+    ProposeKeyEviction { keep: u64 },
     /// Queue the metadata group's current state as a seal.
     CaptureMetadata,
     /// Send the oldest seal to the worker for this stage.
@@ -215,34 +176,19 @@ pub enum Effect {
     /// Exclude the segment that contains this offset from compaction until it is repaired.
     MarkUnreadable(Offset),
     /// Serve the oldest seal's segments, remove its records from the head, and remove it from the queue.
-    Register {
-        through: Index,
-    },
+    Register { through: Index },
     /// Notify Raft that a snapshot through this entry is durable.
-    ReportSnapshot {
-        through: Index,
-    },
+    ReportSnapshot { through: Index },
     /// Remove Raft entries through this one from memory.
-    Evict {
-        through: Index,
-    },
+    Evict { through: Index },
     /// Remove Raft entries through this one from the WAL, unless they are already removed.
-    Trim {
-        through: Index,
-    },
+    Trim { through: Index },
     /// Publish the replica's status.
     Publish,
     /// Send [`Event::RetryDue`] after `delay`.
-    RetryLater {
-        through: Index,
-        delay: Duration,
-        error: String,
-    },
+    RetryLater { through: Index, delay: Duration, error: String },
     /// Stop the replica. After the restart it rebuilds its head from the Raft log.
-    Stop {
-        through: Index,
-        error: String,
-    },
+    Stop { through: Index, error: String },
 }
 
 /// A seal that is applied but not yet durable.

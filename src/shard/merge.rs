@@ -1,8 +1,8 @@
-//! Merging: what sealed segments become that follow one on the other. Their blocks are in the order of stream, time and
-//! offset already, so the records of all come in that order by always taking the least; of each segment one block is in
-//! memory. Its lines go on as templates and values. Those without a template, and those that an older build cut otherwise, are cut again.
-//! What comes out is proven by decoding: its records must add up to the digests that the manifest names.
-//! It does not know files: blocks come from the caller and go to it, one by one.
+//! Compaction of adjacent segments, as a k-way merge.
+//!
+//! Each input is already sorted by stream, time and offset, so only one block per segment is in memory. Lines stay split into templates and
+//! values. Lines without a template, and lines that an older build split differently, are split again. The output is verified by decoding
+//! it: its digest must equal the sum of the input digests in the manifest. The caller does all file I/O, one block at a time.
 
 use std::ops::Range;
 
@@ -15,24 +15,25 @@ use crate::block::rows::{Stream, Summary};
 use crate::entry::SegmentMeta;
 use crate::id::ShardId;
 
-/// Where a record stands in a segment.
+/// The sort order within a segment: stream, timestamp, offset.
 type SortKey<'r> = (&'r Stream, i64, u64);
 
-/// Merges segments, each with the number of its blocks. `read` gives a block by the numbers of segment and block, `write`
-/// takes those of the merged one. Blocking. Until it returned `Ok` nothing that was written may be registered.
+/// Compacts segments, each given with its number of blocks. `read` returns a block by segment and block index, and `write` receives the
+/// output blocks. The output must not be registered unless this returns `Ok`. Blocking.
 ///
 /// # Errors
-/// What `read` and `write` say; `ShardError` where a block does not decode, or the records are not those of the segments.
+/// Fails if `read` or `write` fails, a block cannot be decoded, or the output does not match the inputs.
 ///
 /// # Panics
-/// Where the segments do not follow one on the other.
+/// Panics if the segments are not adjacent and in order.
 pub fn merge<E: From<ShardError>>(
     shard: ShardId,
     segments: &[(SegmentMeta, usize)],
     mut read: impl FnMut(usize, usize) -> Result<Bytes, E>,
     mut write: impl FnMut(SealedBlock) -> Result<(), E>,
 ) -> Result<Proof, E> {
-    let expected = SegmentMeta::joined(segments.iter().map(|(meta, _)| meta)).expect("neighbours, in order");
+    let expected = SegmentMeta::joined(segments.iter().map(|(meta, _)| meta))
+        .expect("compaction inputs must be adjacent and in order");
     let mut open = |segment: usize, block: usize| -> Result<CutRows, E> {
         let rows = L1::open(read(segment, block)?).and_then(|block| block.cut_rows());
         Ok(rows.map_err(|source| ShardError::Unreadable { shard, source })?)
@@ -52,7 +53,7 @@ pub fn merge<E: From<ShardError>>(
     let (mut encoder, mut last) = (Encoder::new(), None::<Stream>);
     while let Some((at, run)) = next_run(&cursors) {
         let cursor = &mut cursors[at];
-        // One copy of the labels for all their records, wherever they come from: to compare it with itself is cheap.
+        // Reuse one label set for a stream across all inputs, because comparing it with itself is cheap.
         let stream = last.take().filter(|last| last == cursor.place().0).unwrap_or_else(|| cursor.place().0.clone());
         for row in run.clone() {
             encoder.push_cut(&stream, &cursor.block, row);
@@ -84,17 +85,17 @@ pub fn merge<E: From<ShardError>>(
     }
 }
 
-/// The records of one segment that were not taken yet; there is at least one.
+/// The position in one input segment. It always points at a record.
 struct Cursor {
     segment: usize,
-    /// Blocks that were not read yet.
+    /// The blocks not yet read.
     blocks: Range<usize>,
     block: CutRows,
     row: usize,
 }
 
 impl Cursor {
-    /// Goes on at a row; whether there is one, there or in the next block, of which each has rows.
+    /// Moves to `row`, or to the next block if this one is exhausted. Returns false at the end of the segment. Blocks are never empty.
     fn pass<E>(&mut self, row: usize, open: &mut impl FnMut(usize, usize) -> Result<CutRows, E>) -> Result<bool, E> {
         self.row = row;
         if self.row == self.block.rows().len() {
@@ -109,7 +110,7 @@ impl Cursor {
         (stream, self.block.rows().timestamp(self.row), self.block.rows().offset(self.row))
     }
 
-    /// The row at hand, and those of its stream behind it that come before a place.
+    /// Returns the current row and the following rows of the same stream that sort before `until`.
     fn run(&self, until: Option<SortKey<'_>>) -> Range<usize> {
         let (indexes, (stream, ..)) = (self.block.rows().stream_indexes(), self.place());
         let bound = until.filter(|until| until.0 == stream).map(|(_, time, offset)| (time, offset));
@@ -122,7 +123,7 @@ impl Cursor {
     }
 }
 
-/// The cursor that holds the least record, and its rows that come before those of all others.
+/// Returns the cursor with the smallest record, and its rows that sort before those of all other cursors.
 fn next_run(cursors: &[Cursor]) -> Option<(usize, Range<usize>)> {
     let (at, _) = cursors.iter().enumerate().min_by_key(|(_, cursor)| cursor.place())?;
     let others = cursors.iter().enumerate().filter(|(other, _)| *other != at);

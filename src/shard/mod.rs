@@ -1,9 +1,8 @@
-//! The replicated state of one shard: what every replica makes of the same entries. Offsets are assigned here, known
-//! parts skipped, streams counted, the head kept until its segment is registered, and what retention ended forgotten.
+//! The replicated state of one shard. Applying an entry assigns offsets, skips duplicate parts, enforces stream limits, keeps records in
+//! the head until their segment is registered, and drops expired records.
 //!
-//! Everything is a pure function of the entries: two replicas that applied the same index hold the same state, byte
-//! for byte in their snapshots. Time is shard time, which the leader stamps into each entry and which never goes
-//! back. It does not know raft, disks or who asked.
+//! The state is a pure function of the entries: two replicas at the same applied index produce byte-identical snapshots. The only clock is
+//! shard time, which the leader stamps into each entry and which never decreases. This module has no knowledge of Raft or disks.
 
 mod command;
 mod error;
@@ -36,22 +35,23 @@ pub use head::{HeadBatch, HeadView, Taken};
 pub use merge::merge;
 pub use seal::{Proof, SealJob, SealedBlock};
 
-/// The bounds of a shard's state. The same on every replica, or they part.
+/// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardOptions {
-    /// Idempotency keys remembered, each part of a request counted; oldest out first.
+    /// The maximum number of idempotency keys, counting each part of a request. The oldest are evicted first.
     pub keys: usize,
-    /// How long a key is remembered, in milliseconds of shard time.
+    /// How long an idempotency key is kept, in milliseconds of shard time.
     pub key_life: u64,
-    /// Active streams of one tenant.
+    /// The maximum number of active streams per tenant.
     pub streams_per_tenant: usize,
-    /// How long a stream without a record counts as active once its tenant is at its bound, in milliseconds.
+    /// A stream that is idle for this many milliseconds is evicted if its tenant reaches the stream limit.
     pub stream_life: u64,
 }
 
 impl Default for ShardOptions {
     fn default() -> Self {
-        let milliseconds = |life: std::time::Duration| u64::try_from(life.as_millis()).expect("hours");
+        let milliseconds =
+            |life: std::time::Duration| u64::try_from(life.as_millis()).expect("the limits are a few hours");
         Self {
             keys: limits::KEYS_PER_SHARD_MAX,
             key_life: milliseconds(limits::KEY_LIFE),
@@ -61,84 +61,78 @@ impl Default for ShardOptions {
     }
 }
 
-/// What became of one entry.
+/// The result of applying one entry to a shard.
 #[derive(Clone, Debug)]
 pub enum Applied {
-    /// A batch: one verdict per sub-batch, in their order.
+    /// A batch was applied. Has one result per sub-batch, in order.
     Batch(Vec<Verdict>),
-    /// The head was cut: everything through this entry is to become a segment and a snapshot.
+    /// The head was cut. Everything through this entry must be written as a segment and a snapshot.
     Seal(Arc<SealJob>),
-    /// Records below an offset are gone, or were before.
+    /// A drop command was applied, whether or not it dropped anything.
     Dropped,
-    /// An empty entry, a leader's first.
+    /// A leader's empty first entry, or an eviction of idempotency keys.
     Nothing,
-    /// Bytes that are no command; refused by every replica alike.
+    /// The payload is not a valid command. Every replica skips it in the same way.
     Malformed,
 }
 
-/// What became of one sub-batch.
+/// The result of one sub-batch, with the key and part that identify it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// The request's key.
+    /// The request's idempotency key.
     pub key: Key,
-    /// Which part of the request in this shard.
+    /// The number of the request's part within this shard.
     pub part: u32,
-    /// What became of it.
     pub outcome: Outcome,
 }
 
-/// What can become of a sub-batch.
+/// Whether a sub-batch was stored, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Its records are in the head.
+    /// The records were added to the head.
     Stored {
-        /// The offset of its first record.
         first: Offset,
-        /// How many records it has; their offsets are contiguous.
+        /// The number of records. Their offsets are contiguous.
         rows: u32,
     },
-    /// The same part was stored before; nothing was stored again.
+    /// The part is a duplicate and was not stored again.
     Known {
-        /// The offset its first record got then.
+        /// The first offset of the original.
         first: Offset,
     },
-    /// The key was used with another body.
+    /// The key was already used with a different request body.
     Conflict,
-    /// The part before it is not known: the whole request must be sent again.
+    /// The preceding part is unknown, so the whole request must be resent.
     Gap,
-    /// The tenant would have more active streams than allowed; the part was refused whole.
+    /// The part would exceed the tenant's stream limit and was refused entirely.
     TooManyStreams,
-    /// Its bytes are no batch.
+    /// The bytes are not a valid batch.
     Malformed,
-    /// Its records are in the head, but for those of streams that are beyond the tenant's bound.
+    /// The records were stored, except those of streams over the tenant's limit.
     StoredInPart {
-        /// The offset of its first record.
         first: Offset,
-        /// How many records it has there.
+        /// The number of records stored.
         rows: u32,
-        /// What is missing.
         refused: Refused,
     },
-    /// The same part was stored before, without some of its streams; nothing was stored again.
+    /// The part is a duplicate of one that was partially stored, and was not stored again.
     KnownInPart {
-        /// The offset its first record got then.
+        /// The first offset of the original.
         first: Offset,
     },
 }
 
-/// Records of a part that were refused for their streams.
+/// The streams and records of a part that were refused because of the stream limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// How many streams.
     pub streams: u32,
-    /// How many records.
     pub rows: u32,
-    /// The first of the streams, by their place in the batch.
+    /// The indexes in the batch of the first few refused streams.
     pub named: [Option<u32>; limits::REFUSALS_NAMED_MAX],
 }
 
 impl Refused {
-    /// What is missing of a batch of which these streams were kept.
+    /// Describes the records of `batch` that are missing from `kept`. `keep` has one flag per stream.
     fn of(batch: &L0, kept: &L0, keep: &[bool]) -> Self {
         let mut refused = (0_u32..).zip(keep).filter(|(_, kept)| !**kept).map(|(stream, _)| stream);
         let named = std::array::from_fn(|_| refused.next());
@@ -147,7 +141,7 @@ impl Refused {
     }
 }
 
-/// Set in the offset that a key remembers where its part was stored without some of its streams. No shard has so many records.
+/// A flag in an idempotency key's offset that marks a partially stored part. Real offsets never reach this bit.
 const IN_PART: u64 = 1 << 63;
 
 /// Checks that retention has dropped only records that a seal has cut, and that seals have cut only existing records.
@@ -165,12 +159,12 @@ pub struct Shard {
     id: ShardId,
     options: ShardOptions,
     applied: Position,
-    /// Every record below it is gone.
+    /// Retention has dropped every record below this offset.
     first_offset: Offset,
-    /// Where the last seal cut: the first offset that is in no segment, nor in one that is being written.
+    /// The offset at which the last seal cut the head. Records below it are in a segment or are being written to one.
     cut_offset: Offset,
     next_offset: Offset,
-    /// Milliseconds since the Unix epoch.
+    /// Shard time, in milliseconds since the Unix epoch.
     time: u64,
     keys: Keys,
     streams: Streams,
@@ -178,7 +172,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// A shard to which nothing was applied.
+    /// Creates an empty shard.
     pub fn new(id: ShardId, options: ShardOptions) -> Self {
         Self {
             id,
@@ -194,7 +188,7 @@ impl Shard {
         }
     }
 
-    /// The shard as it was at a snapshot, with an empty head.
+    /// Restores a shard from a snapshot, with an empty head.
     pub fn restore(snapshot: &ShardSnapshot, options: ShardOptions) -> Result<Self, ShardError> {
         let ordered = snapshot.first_offset <= snapshot.next_offset || mutant!(OffsetsReused);
         if !ordered || snapshot.next_offset.0 >= IN_PART / 2 {
@@ -217,8 +211,9 @@ impl Shard {
         })
     }
 
-    /// Applies the entry. Entries come in order; those that are not commands of the shard may be left out.
+    /// Applies an entry. Indexes must increase, but may have gaps.
     ///
+    /// # Errors
     /// Fails, without changing the state, if the entry is out of order or its command tag is unknown. The replica must then stop.
     pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<Applied, ShardError> {
         if index <= self.applied.index || term < self.applied.term {
@@ -261,8 +256,8 @@ impl Shard {
         }
     }
 
-    /// Only what a seal has cut can go, whether its segment is registered here or not yet: the rule is one of offsets
-    /// alone, so that replicas that seal at different times agree. What came first stays first.
+    /// Drops the records below an offset, if a seal has cut them. This does not depend on whether their segment is registered yet, so
+    /// replicas that finish sealing at different times still agree. The first offset never decreases.
     fn drop_below(&mut self, below: Offset) {
         if below <= self.cut_offset {
             self.first_offset = self.first_offset.max(below);
@@ -308,7 +303,7 @@ impl Shard {
         Outcome::StoredInPart { first, rows, refused }
     }
 
-    /// Puts the records of a part into the head, and remembers the part. Answers where they begin, and how many they are.
+    /// Adds a part's records to the head and records its idempotency key. Returns the first offset and the number of records.
     fn store(&mut self, index: Index, sub: &SubBatch, l0: L0, mark: u64) -> (Offset, u32) {
         let (first, rows) = (self.next_offset, l0.len());
         self.next_offset = Offset(first.0 + u64::from(rows));
@@ -321,7 +316,8 @@ impl Shard {
         (first, rows)
     }
 
-    /// Segments of which retention ended some since the merge was proposed are not merged: they would come back with it.
+    /// Cuts the head. The compaction is skipped if retention has dropped part of its range since it was proposed, because its output would
+    /// bring those records back.
     fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
         let merge = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
         let batches = self.head.cut();
@@ -349,82 +345,81 @@ impl Shard {
         }
     }
 
-    /// The same streams, with labels as the shard holds them where it does: whoever holds them for long holds each once.
+    /// Returns equal streams that share the shard's label sets where possible, so that long-lived copies use no extra memory.
     pub fn known(&self, streams: &[Stream]) -> Vec<Stream> {
         self.streams.known(streams)
     }
 
-    /// The shard.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// The index of the last entry applied.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.applied.index
     }
 
-    /// Its term.
+    /// Returns the term of the last applied entry.
     pub fn applied_term(&self) -> Term {
         self.applied.term
     }
 
-    /// The lowest offset that retention has left: every record below it is gone.
+    /// Returns the lowest offset that retention has not dropped.
     pub fn first_offset(&self) -> Offset {
         self.first_offset
     }
 
-    /// The offset that the next record gets.
+    /// Returns the offset of the next record to be stored.
     pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
-    /// Shard time, in milliseconds since the Unix epoch.
+    /// Returns shard time, in milliseconds since the Unix epoch.
     pub fn shard_time(&self) -> u64 {
         self.time
     }
 
-    /// What the head takes, batches that are being sealed included.
+    /// Returns the size of the head, including batches that are being sealed.
     pub fn head(&self) -> Taken {
         self.head.all()
     }
 
-    /// What the batches of it take that no seal has cut yet.
+    /// Returns the size of the batches that no seal has cut yet.
     pub fn unsealed(&self) -> Taken {
         self.head.of_unsealed()
     }
 
-    /// The bytes of every entry through this one are of no use to the head: the log need not keep them in memory.
+    /// Returns the last entry whose payload the head no longer references. The Raft log may evict it from memory.
     pub fn joined(&self) -> Index {
         self.head.joined()
     }
 
-    /// When the oldest batch that no seal has cut yet was stamped, in milliseconds since the Unix epoch.
+    /// Returns the shard time of the oldest batch that no seal has cut yet, in milliseconds since the Unix epoch.
     pub fn unsealed_since(&self) -> Option<u64> {
         self.head.unsealed_since()
     }
 
-    /// How long the oldest batch that no seal has cut yet waits, in milliseconds of shard time; 0 without one.
+    /// Returns the age of the oldest batch that no seal has cut yet, in milliseconds of shard time, or 0 if there is none.
     pub fn head_age(&self) -> u64 {
         self.unsealed_since().map_or(0, |since| self.time.saturating_sub(since))
     }
 
-    /// What the idempotency keys take in memory.
+    /// Returns the memory use of the idempotency keys, in bytes.
     pub fn keys_memory(&self) -> u64 {
         self.keys.memory()
     }
 
-    /// The idempotency keys remembered, each part counted.
+    /// Returns the number of idempotency keys, counting each part.
     pub fn keys(&self) -> usize {
         self.keys.len()
     }
 
-    /// The head as of now; later entries do not change it.
+    /// Returns an immutable view of the head.
     pub fn view(&self) -> HeadView {
         self.head.view()
     }
 
-    /// The segment through this entry is registered: its batches leave the head.
+    /// Removes the batches through this seal entry from the head. Call it once their segment is registered.
     pub fn sealed(&mut self, through: Index) {
         assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
         self.head.sealed(through);

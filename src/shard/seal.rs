@@ -1,8 +1,11 @@
-//! Sealing: what a cut head becomes. A job holds all it needs, immutable, and runs anywhere as one blocking piece of
-//! work: sort the records, encode blocks, and prove them by decoding against the applied records before anyone may
-//! trim the log. It does not know files: blocks go to the caller one by one.
+//! Encodes a cut head as the blocks of a segment.
 //!
-//! Batches are inflated whole, at most `SEAL_RAW_BYTES_MAX` of their records at a time; a larger head is read several times.
+//! A job is immutable and self-contained, so it can run on any thread. It sorts the records, encodes blocks, and verifies them by decoding
+//! them and comparing with the applied records. The Raft log may be trimmed only after that. The caller does all file I/O, one block at a
+//! time.
+//!
+//! Batches are decompressed whole, and at most `SEAL_RAW_BYTES_MAX` bytes of records are kept at a time. A larger head takes several
+//! passes.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +20,7 @@ use crate::entry::{Position, SegmentMeta, ShardSnapshot};
 use crate::id::{Index, Offset, ShardId};
 use crate::limits::SEAL_RAW_BYTES_MAX;
 
-/// A head that was cut, and the state as of the cut.
+/// The records that a seal cut from the head, and the shard's state at that entry.
 #[derive(Clone, Debug)]
 pub struct SealJob {
     pub(super) hold: Index,
@@ -32,27 +35,26 @@ pub struct SealJob {
     pub(super) batches: HeadView,
 }
 
-/// One block of the segment.
+/// One encoded block of a segment.
 #[derive(Clone, Debug)]
 pub struct SealedBlock {
-    /// The block as [`L1`] opens it.
+    /// The block in [`L1`] format.
     pub bytes: Bytes,
-    /// What it spans.
     pub summary: Summary,
-    /// Its distinct streams, sorted.
+    /// The block's distinct streams, sorted.
     pub streams: Vec<Stream>,
 }
 
-/// That the blocks hold what was applied.
+/// The digest and summary of blocks that passed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// Sum of the digests of the records: the same on every replica.
+    /// The sum of the record digests. It is the same on every replica.
     pub digest: u128,
-    /// What all blocks span together.
+    /// The combined summary of all blocks.
     pub summary: Summary,
 }
 
-/// Where a record waits: batch, row, and its time to sort by.
+/// A reference to a record in the head, with the timestamp to sort by.
 #[derive(Clone, Copy)]
 struct WaitingRow {
     timestamp: i64,
@@ -61,44 +63,42 @@ struct WaitingRow {
 }
 
 impl SealJob {
-    /// The shard.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The last entry that the job covers: its own.
+    /// Returns the position of the seal entry, which is the last entry that the job covers.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// The lowest offset that retention had left as of the cut.
+    /// Returns the lowest offset that retention had not dropped at the seal.
     pub fn first_offset(&self) -> Offset {
         self.first_offset
     }
 
-    /// The last entry that every replica had when the seal was proposed.
+    /// Returns the last entry that all responsive replicas had when the seal was proposed.
     pub fn hold(&self) -> Index {
         self.hold
     }
 
-    /// The first and the last offset of older segments that become one with this seal.
+    /// Returns the first and last offset of the older segments to compact.
     pub fn merge(&self) -> Option<(Offset, Offset)> {
         self.merge
     }
 
-    /// The offsets it covers, first and last; `None` where no record came since the last cut: no segment is written.
+    /// Returns the first and last offset of the sealed records. `None` means that there are none and no segment is written.
     pub fn offsets(&self) -> Option<(Offset, Offset)> {
         let last = Offset(self.next_offset.0.checked_sub(1)?);
         Some((self.batches.iter().next()?.base(), last))
     }
 
-    /// The batches it covers.
     pub fn batches(&self) -> &HeadView {
         &self.batches
     }
 
-    /// The state as of the cut, with the manifest that the caller keeps: all earlier segments and this one's. Those that
-    /// retention had ended as of the cut are left out.
+    /// Returns the snapshot at the seal. `segments` must list all earlier segments and this seal's. Segments that had expired at the seal
+    /// are left out.
     pub fn snapshot(&self, mut segments: Vec<SegmentMeta>) -> ShardSnapshot {
         segments.retain(|segment| segment.to >= self.first_offset);
         ShardSnapshot {
@@ -113,8 +113,8 @@ impl SealJob {
         }
     }
 
-    /// Encodes the records into sealed blocks, hands each to `write`, and proves them. Blocking. Until it returned
-    /// `Ok` nothing that was written may be registered. `None` where there is no record.
+    /// Encodes and verifies the blocks, and passes each to `write`. Returns `None` if there are no records. The output must not be
+    /// registered unless this returns `Ok`. Blocking.
     pub fn encode<E: From<ShardError>>(
         &self,
         write: impl FnMut(SealedBlock) -> Result<(), E>,
@@ -155,7 +155,7 @@ impl SealJob {
                 }
             }
         }
-        let summary = summary.expect("a batch holds a record");
+        let summary = summary.expect("every batch has a record");
         if applied != sealed || Some((Offset(summary.first_offset), Offset(summary.last_offset))) != self.offsets() {
             return Err(E::from(ShardError::Unproven {
                 shard: self.shard,
@@ -168,7 +168,7 @@ impl SealJob {
         Ok(Some(Proof { digest: sealed.sum, summary }))
     }
 
-    /// The digest of the records as they were applied, which [`SealJob::encode`] proves its blocks against.
+    /// Returns the digest of the applied records, which [`SealJob::encode`] verifies its blocks against.
     pub fn digest(&self) -> Result<u128, ShardError> {
         let mut applied = Digest::default();
         for batch in self.batches.iter() {
@@ -197,7 +197,7 @@ impl SealJob {
         for (number, batch) in self.batches.iter().enumerate() {
             let rows = batch.rows(Projection::default()).map_err(|source| self.damaged(batch.base(), source))?;
             let local: Vec<usize> = rows.streams().iter().map(|stream| ranks[stream]).collect();
-            let number = u32::try_from(number).expect("a head's batches are counted in 32 bits");
+            let number = u32::try_from(number).expect("a head has fewer than 2^32 batches");
             for (row, stream) in (0_u32..).zip(rows.stream_indexes()) {
                 let place = WaitingRow { timestamp: rows.timestamp(row as usize), batch: number, row };
                 by_stream[local[*stream as usize]].push(place);
@@ -209,7 +209,7 @@ impl SealJob {
         let mut places = Vec::with_capacity(total);
         let mut ends = Vec::with_capacity(by_stream.len());
         for mut stream in by_stream {
-            // Stable: of equal times the lower offset stays first, and rows in order cost one pass.
+            // The sort is stable, so equal timestamps stay in offset order. Sorted input takes one pass.
             stream.sort_by_key(|place| place.timestamp);
             places.append(&mut stream);
             ends.push(places.len());
@@ -223,7 +223,7 @@ impl SealJob {
         Ok(Sorted { streams, places, ends, ranked, starts, costs })
     }
 
-    /// Inflates the batches and keeps the rows whose place is in the set, in the places' own numbering after.
+    /// Decompresses the batches and keeps the rows whose sorted position is in `set`. Updates `sorted` to refer to the kept rows.
     fn inflate(
         &self,
         sorted: &mut Sorted,
@@ -243,7 +243,7 @@ impl SealJob {
             }
             let mut picked = Vec::new();
             for (row, at) in ranked.iter().enumerate().filter(|(_, at)| set.contains(at)) {
-                sorted.places[*at].row = u32::try_from(picked.len()).expect("no more rows than the batch has");
+                sorted.places[*at].row = u32::try_from(picked.len()).expect("a batch has fewer than 2^32 rows");
                 picked.push(row);
             }
             kept.push(rows.pick(&picked));
@@ -252,7 +252,7 @@ impl SealJob {
     }
 }
 
-/// Decodes a block that was just encoded, and adds its records to what is sealed.
+/// Decodes a sealed block and adds its records to the digest `sealed`.
 pub(super) fn prove(shard: ShardId, bytes: Bytes, sealed: &mut Digest) -> Result<SealedBlock, ShardError> {
     let unreadable = |source| ShardError::Unreadable { shard, source };
     let block = L1::open(bytes.clone()).map_err(unreadable)?;
@@ -272,17 +272,17 @@ pub(super) fn check_span(
     Err(ShardError::Unreadable { shard, source: crate::block::BlockError::Malformed { part: "offsets" } })
 }
 
-/// The order of the segment.
+/// The head's records in segment order.
 struct Sorted {
     streams: Vec<Stream>,
     places: Vec<WaitingRow>,
-    /// Per stream the end of its places.
+    /// For each stream, the end of its rows in `places`.
     ends: Vec<usize>,
-    /// Per row, batch after batch, its place.
+    /// For each row, in batch order, its position in `places`.
     ranked: Vec<usize>,
-    /// Per batch the start of its rows in `ranked`.
+    /// For each batch, the start of its rows in `ranked`.
     starts: Vec<usize>,
-    /// Per batch the raw bytes of an average row.
+    /// For each batch, the average raw bytes per row.
     costs: Vec<u64>,
 }
 
@@ -291,7 +291,7 @@ impl Sorted {
         self.ends.partition_point(|end| *end <= at)
     }
 
-    /// Places that are inflated together, of about this many raw bytes.
+    /// Splits the sorted rows into ranges of about `set_bytes` raw bytes, one for each pass.
     fn sets(&self, set_bytes: u64) -> Vec<std::ops::Range<usize>> {
         let mut sets = Vec::new();
         let (mut start, mut bytes) = (0, 0);
@@ -309,7 +309,7 @@ impl Sorted {
     }
 }
 
-/// Independent of the order of records: a sum, so that a record that comes twice counts twice.
+/// A digest that does not depend on record order. It is a sum, so a duplicate record counts twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Digest {
     pub(super) sum: u128,

@@ -1,7 +1,7 @@
-//! The active streams of a shard, so that a tenant cannot make more than its bound.
+//! The active streams of a shard, used to enforce each tenant's stream limit.
 //!
-//! Stored form, an entry after the other in the order of tenant and labels: u64 shard time in milliseconds when a
-//! record last came, then the stream as `crate::record::Stream` writes it; little-endian.
+//! In a snapshot, entries are sorted by tenant and labels. Each is the little-endian u64 shard time of the stream's last record in
+//! milliseconds, followed by the stream as `crate::record::Stream` encodes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    /// Notes that records of these streams of one tenant came; `false` where that would exceed a bound, and nothing
-    /// is noted. Only at the bound are streams forgotten that had no record for `stream_life`.
+    /// Marks these streams of one tenant as active. Returns false and marks none if that would exceed a limit. Streams that were idle for
+    /// `stream_life` are evicted only when a limit is reached.
     pub(super) fn admit(&mut self, streams: &[Stream], time: u64, options: &ShardOptions) -> bool {
         let Some(tenant) = streams.first().map(|stream| &stream.tenant) else { return true };
         if !self.tenants.contains_key(tenant) && self.tenants.len() >= TENANTS_PER_SHARD_MAX {
@@ -56,7 +56,7 @@ impl Streams {
         true
     }
 
-    /// The same for each stream by itself, after all of them together were refused: those that are known, and new ones up to the bound.
+    /// Admits streams individually after `admit` refused the set: all known streams, and new ones up to the limit.
     pub(super) fn admit_each(&mut self, streams: &[Stream], time: u64, options: &ShardOptions) -> Vec<bool> {
         let admit = |stream: &Stream| {
             let Some(known) = self.tenants.get_mut(&stream.tenant) else { return false };
@@ -73,7 +73,7 @@ impl Streams {
         streams.iter().map(admit).collect()
     }
 
-    /// The same streams, as the table holds them: a head of many batches then holds each label once.
+    /// Returns equal streams that share this table's label sets, so that a head with many batches stores each set once.
     pub(super) fn known(&self, streams: &[Stream]) -> Vec<Stream> {
         let known = |stream: &Stream| {
             let (tenant, of_tenant) = self.tenants.get_key_value(&stream.tenant)?;

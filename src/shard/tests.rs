@@ -1,3 +1,5 @@
+//! Tests of the shard state machine, its commands, sealing and compaction.
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,7 +34,7 @@ fn sub(key: u128, part: u32, batch: Bytes) -> SubBatch {
     SubBatch { key: Key(key), body: 7, part, restored: false, streams_max: None, batch }
 }
 
-/// A shard that is handed commands one after the other.
+/// A shard with helpers that stamp and apply commands in sequence.
 struct Driven {
     shard: Shard,
     index: u64,
@@ -89,7 +91,7 @@ fn offsets_are_contiguous_over_batches() {
 }
 
 #[test]
-fn a_payload_says_what_it_adds_to_the_head() {
+fn raw_bytes_of_a_payload_match_what_it_adds_to_the_head() {
     let mut driven = Driven::new();
     let subs = [sub(1, 0, batch("a", &[5, 6])), sub(2, 0, batch("b", &[1]))];
     let payload = Command::encode_batch(&subs);
@@ -102,7 +104,7 @@ fn a_payload_says_what_it_adds_to_the_head() {
 }
 
 #[test]
-fn a_known_part_is_skipped_whole_and_says_where_it_is() {
+fn a_duplicate_part_is_skipped_and_returns_its_original_offset() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[5, 6])), sub(1, 1, batch("a", &[7]))]);
     let again =
@@ -111,7 +113,7 @@ fn a_known_part_is_skipped_whole_and_says_where_it_is() {
 }
 
 #[test]
-fn a_key_with_another_body_is_a_conflict_in_any_part() {
+fn reusing_a_key_with_a_different_body_is_a_conflict_in_any_part() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[5]))]);
     for part in [0, 1] {
@@ -121,14 +123,14 @@ fn a_key_with_another_body_is_a_conflict_in_any_part() {
 }
 
 #[test]
-fn a_part_without_the_one_before_is_a_gap() {
+fn a_part_without_its_predecessor_is_a_gap() {
     let mut driven = Driven::new();
     assert_eq!(driven.store(&[sub(1, 1, batch("a", &[5]))]), [Outcome::Gap]);
     assert_eq!(driven.shard.next_offset(), Offset(0));
 }
 
 #[test]
-fn keys_are_forgotten_oldest_first_and_by_shard_time() {
+fn keys_are_evicted_oldest_first_and_expire_by_shard_time() {
     let mut driven = Driven::new();
     for key in 0..7 {
         driven.store(&[sub(key, 0, batch("a", &[5]))]);
@@ -142,7 +144,7 @@ fn keys_are_forgotten_oldest_first_and_by_shard_time() {
 }
 
 #[test]
-fn batches_of_one_stream_hold_its_labels_once() {
+fn batches_of_one_stream_share_its_labels() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[5]))]);
     driven.store(&[sub(2, 0, batch("a", &[5]))]);
@@ -153,7 +155,7 @@ fn batches_of_one_stream_hold_its_labels_once() {
 }
 
 #[test]
-fn a_stamp_never_takes_shard_time_back() {
+fn shard_time_never_decreases() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[5]))]);
     driven.now -= 5_000;
@@ -161,7 +163,7 @@ fn a_stamp_never_takes_shard_time_back() {
     assert_eq!(driven.shard.shard_time(), 10_000);
 }
 
-/// The segment that a job writes, as far as a merge must know it, and its blocks.
+/// Encodes a job and returns the segment's metadata and blocks.
 fn segment(job: &SealJob) -> (SegmentMeta, Vec<SealedBlock>) {
     let mut blocks = Vec::new();
     let write = |block| {
@@ -194,7 +196,7 @@ fn merged(segments: &[(SegmentMeta, Vec<SealedBlock>)]) -> Result<(Proof, Vec<By
 }
 
 #[test]
-fn a_merge_that_misses_a_record_or_has_one_twice_is_not_proven() {
+fn a_compaction_with_a_missing_or_duplicate_record_fails_verification() {
     let mut driven = Driven::new();
     let mut segments = Vec::new();
     for key in 0..3 {
@@ -214,7 +216,7 @@ fn a_merge_that_misses_a_record_or_has_one_twice_is_not_proven() {
 }
 
 #[test]
-fn segments_that_retention_began_to_end_are_not_merged_nor_is_what_no_seal_cut() {
+fn a_compaction_range_with_dropped_or_unsealed_records_is_skipped() {
     let mut driven = Driven::new();
     for key in 0..3 {
         driven.store(&[sub(key, 0, batch("a", &[5]))]);
@@ -233,7 +235,7 @@ fn segments_that_retention_began_to_end_are_not_merged_nor_is_what_no_seal_cut()
 }
 
 #[test]
-fn a_tenant_beyond_its_streams_is_refused_whole_until_some_are_idle() {
+fn a_tenant_at_its_stream_limit_is_refused_until_streams_are_idle() {
     let mut driven = Driven::new();
     for (key, stream) in (0..).zip(["a", "b", "c"]) {
         driven.store(&[sub(key, 0, batch(stream, &[5]))]);
@@ -244,7 +246,7 @@ fn a_tenant_beyond_its_streams_is_refused_whole_until_some_are_idle() {
 }
 
 #[test]
-fn a_malformed_entry_is_answered_and_changes_only_the_index() {
+fn a_malformed_entry_changes_only_the_applied_index() {
     let mut driven = Driven::new();
     assert!(matches!(driven.apply(Bytes::from_static(&[9; 40])), Applied::Malformed));
     assert_eq!(driven.store(&[sub(1, 0, Bytes::from_static(b"no batch"))]), [Outcome::Malformed]);
@@ -288,7 +290,7 @@ fn a_malformed_known_command_or_a_bad_checksum_is_refused_without_stopping() {
 }
 
 #[test]
-fn an_entry_that_comes_twice_is_an_error() {
+fn applying_an_entry_twice_is_an_error() {
     let mut driven = Driven::new();
     driven.apply(Bytes::new());
     let error = driven.shard.apply(Index(1), Term(1), &Bytes::new()).unwrap_err();
@@ -331,7 +333,7 @@ fn restored_streams_are_not_refused_and_do_not_count_as_active() {
 }
 
 #[test]
-fn a_seal_carries_what_logs_hold_for_a_replica_that_is_behind() {
+fn a_seal_command_carries_its_hold_index_and_compaction_range() {
     let payload = Command::stamp(Command::encode_seal(Index(12)), 5);
     assert_eq!(Command::decode(&payload), Ok(Command::Seal { stamp: 5, hold: Index(12), merge: None }));
     let merge = Some((Offset(3), Offset(9)));
@@ -345,7 +347,7 @@ fn a_seal_carries_what_logs_hold_for_a_replica_that_is_behind() {
 }
 
 #[test]
-fn a_drop_takes_what_was_cut_and_never_gives_back() {
+fn a_drop_removes_only_sealed_records_and_is_never_undone() {
     let payload = Command::stamp(Command::encode_drop(Offset(12)), 5);
     assert_eq!(Command::decode(&payload), Ok(Command::Drop { stamp: 5, below: Offset(12) }));
     let golden = "b1030000 c5217d27 0500000000000000 0c00000000000000".replace(' ', "");
@@ -356,9 +358,9 @@ fn a_drop_takes_what_was_cut_and_never_gives_back() {
         assert!(matches!(driven.apply(Command::encode_drop(Offset(below))), Applied::Dropped));
         driven.shard.first_offset()
     };
-    assert_eq!(drop_below(&mut driven, 3), Offset(0), "no seal has cut there");
+    assert_eq!(drop_below(&mut driven, 3), Offset(0), "the records are not sealed yet");
     let first = driven.seal();
-    assert_eq!(drop_below(&mut driven, 3), Offset(3), "although its segment is not registered");
+    assert_eq!(drop_below(&mut driven, 3), Offset(3), "the segment does not have to be registered");
     assert_eq!(drop_below(&mut driven, 1), Offset(3));
     driven.store(&[sub(2, 0, batch("a", &[8]))]);
     assert_eq!(drop_below(&mut driven, 4), Offset(3));
@@ -380,7 +382,7 @@ fn a_drop_takes_what_was_cut_and_never_gives_back() {
 }
 
 #[test]
-fn a_seal_without_records_has_no_block_and_still_a_snapshot() {
+fn an_empty_seal_has_a_snapshot_but_no_blocks() {
     let mut driven = Driven::new();
     let job = driven.seal();
     assert_eq!((job.offsets(), blocks(&job).len()), (None, 0));
@@ -388,7 +390,7 @@ fn a_seal_without_records_has_no_block_and_still_a_snapshot() {
 }
 
 #[test]
-fn a_restored_shard_knows_keys_and_streams_and_gives_the_next_offset() {
+fn a_restored_shard_keeps_its_keys_streams_and_next_offset() {
     let mut driven = Driven::new();
     for key in 0..8 {
         driven.store(&[sub(key, 0, batch(["a", "b", "c"][key as usize % 3], &[5]))]);
@@ -401,7 +403,7 @@ fn a_restored_shard_knows_keys_and_streams_and_gives_the_next_offset() {
 }
 
 #[test]
-fn a_head_sealed_in_several_readings_holds_the_same_records_in_the_same_order() {
+fn sealing_in_several_passes_gives_the_same_records_in_the_same_order() {
     let mut driven = Driven::new();
     for key in 0_i64..30 {
         let times = [key * 7 % 11, key, -3];
@@ -454,7 +456,7 @@ fn fetched_blocks_with_other_offsets_are_an_error() {
 }
 
 #[test]
-fn a_write_that_fails_ends_the_seal() {
+fn a_failed_write_aborts_the_seal() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[1]))]);
     let failed = driven.seal().encode(|_| Err(ShardError::Malformed { part: "full disk" }));
@@ -462,7 +464,7 @@ fn a_write_that_fails_ends_the_seal() {
 }
 
 #[test]
-fn a_bound_on_streams_travels_with_its_batch_also_where_it_allows_none() {
+fn a_stream_limit_round_trips_even_if_it_is_zero() {
     let sub = |streams_max| SubBatch { streams_max, ..sub(1, 0, Bytes::from_static(b"batch")) };
     let subs = vec![sub(Some(0)), sub(None), sub(Some(7))];
     let decoded = Command::decode(&Command::encode_batch_in_part(&subs)).unwrap();
@@ -503,9 +505,9 @@ proptest! {
         prop_assert_eq!(Command::decode(&damaged.into()).is_ok(), stamp_changed);
     }
 
-    /// Late records, repeated times and streams that come and go included.
+    /// Includes late records, equal timestamps, and streams that appear in only some segments.
     #[test]
-    fn merged_segments_are_what_one_seal_of_all_their_records_writes(
+    fn compaction_writes_the_same_blocks_as_one_seal_of_all_records(
         batches in prop::collection::vec((0_usize..4, prop::collection::vec(-9_i64..9, 1..6), 0_u8..3), 1..24),
     ) {
         let mut whole = Driven { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
@@ -527,13 +529,13 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_command(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_do_not_decode_as_a_command(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         prop_assert!(Command::decode(&bytes.into()).is_err());
     }
 
-    /// The same entries give the same state, whether a replica saw them all or was restored on the way.
+    /// The state is the same whether a replica applied every entry or restored snapshots along the way.
     #[test]
-    fn replicas_that_applied_the_same_hold_the_same(
+    fn replicas_that_apply_the_same_entries_have_the_same_state(
         steps in prop::collection::vec((0_u128..40, 0_u32..3, 0_usize..4, prop::collection::vec(any::<i64>(), 1..5), 0_u64..6, 0_u8..9), 1..60),
     ) {
         let mut all = Driven { shard: Shard::new(ShardId(3), wide_options()), index: 0, now: 0 };
@@ -567,7 +569,7 @@ proptest! {
     }
 }
 
-/// Offset, time and line of every record that a view of the head holds, in its order.
+/// Returns the offset, timestamp and line of every record in the head, in order.
 fn held(shard: &Shard) -> Vec<(u64, i64, String)> {
     let rows = shard.view().iter().map(|batch| batch.rows(Projection::ALL).unwrap()).collect::<Vec<_>>();
     let record =
@@ -588,7 +590,7 @@ fn small_batches_are_joined_and_hold_the_same_records_in_the_same_order() {
             before = Some(driven.shard.view());
         }
     }
-    assert_eq!(before.map(|view| view.len()), Some(51), "who reads keeps what was there");
+    assert_eq!(before.map(|view| view.len()), Some(51), "an existing view is unchanged");
     assert_eq!(held(&driven.shard), sent);
     let (taken, batches) = (driven.shard.head(), driven.shard.view().len());
     assert!(batches < 200 && taken.memory < 9_000 * 60, "{batches} batches take {taken:?}");
@@ -601,7 +603,7 @@ fn small_batches_are_joined_and_hold_the_same_records_in_the_same_order() {
 }
 
 #[test]
-fn batches_of_many_records_that_pack_well_are_left_as_they_are() {
+fn well_compressed_batches_of_many_records_are_not_joined() {
     let options = ShardOptions { keys: 99_999, ..ShardOptions::default() };
     let mut driven = Driven { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
     let alike = batch("a", &[7; 800]);
@@ -613,7 +615,7 @@ fn batches_of_many_records_that_pack_well_are_left_as_they_are() {
 }
 
 #[test]
-fn batches_that_a_seal_cut_are_not_joined_with_those_after_it() {
+fn batches_are_not_joined_across_a_seal() {
     let options = ShardOptions { keys: 99_999, ..ShardOptions::default() };
     let mut driven = Driven { shard: Shard::new(ShardId(3), options), index: 0, now: 10_000 };
     let mut jobs = Vec::new();
@@ -630,21 +632,23 @@ fn batches_that_a_seal_cut_are_not_joined_with_those_after_it() {
 }
 
 #[test]
-fn a_part_of_which_streams_are_beyond_the_bound_is_stored_without_them_where_that_is_asked_for() {
+fn a_partial_batch_is_stored_without_the_streams_over_the_limit() {
     let mut driven = Driven::new();
     driven.store(&[sub(1, 0, batch("a", &[1])), sub(2, 0, batch("b", &[1]))]);
     let record = |line: &str| Record { timestamp: 5, line: line.into(), metadata: Vec::new() };
     let stream = |name: &str| StreamRecords { labels: Labels::new([("app", name)]), records: vec![record(name); 2] };
     let mixed = Encoder::new().encode("acme", &["x", "a", "y", "b", "z"].map(stream));
     let part = [sub(9, 0, mixed)];
-    assert_eq!(driven.store(&part), [Outcome::TooManyStreams], "as a whole it is refused");
+    assert_eq!(driven.store(&part), [Outcome::TooManyStreams], "a plain batch is refused entirely");
     let mut store_in_part = || {
-        let Applied::Batch(verdicts) = driven.apply(Command::encode_batch_in_part(&part)) else { panic!("a batch") };
+        let Applied::Batch(verdicts) = driven.apply(Command::encode_batch_in_part(&part)) else {
+            panic!("expected a batch result")
+        };
         verdicts[0].outcome
     };
-    let Outcome::StoredInPart { first, rows, refused } = store_in_part() else { panic!("a part fits") };
+    let Outcome::StoredInPart { first, rows, refused } = store_in_part() else { panic!("expected a partial store") };
     assert_eq!((first, rows, refused.streams, refused.rows), (Offset(2), 6, 2, 4));
-    assert_eq!(refused.named[..3], [Some(2), Some(4), None], "one new stream fits, the first");
+    assert_eq!(refused.named[..3], [Some(2), Some(4), None], "only the first new stream is admitted");
     assert_eq!(store_in_part(), Outcome::KnownInPart { first: Offset(2) });
     assert_eq!(driven.store(&part), [Outcome::KnownInPart { first: Offset(2) }]);
     let lines: Vec<String> = held(&driven.shard).into_iter().skip(2).map(|(.., line)| line).collect();
@@ -652,7 +656,7 @@ fn a_part_of_which_streams_are_beyond_the_bound_is_stored_without_them_where_tha
 }
 
 #[test]
-fn keys_are_forgotten_as_a_command_says_and_by_every_replica_alike() {
+fn an_eviction_command_keeps_only_the_newest_keys() {
     let mut driven = Driven::new();
     let sent: Vec<SubBatch> = (0..5).map(|key| sub(key, 0, batch("a", &[1]))).collect();
     driven.store(&sent);
@@ -663,7 +667,7 @@ fn keys_are_forgotten_as_a_command_says_and_by_every_replica_alike() {
 }
 
 #[test]
-fn only_commands_that_older_builds_misread_need_another_log() {
+fn only_commands_unknown_to_older_builds_need_a_newer_wal_version() {
     let parts = [sub(1, 0, batch("a", &[1]))];
     let old =
         [Command::encode_batch(&parts), Command::encode_seal(Index(0)), Command::encode_drop(Offset(1)), Bytes::new()];

@@ -1,6 +1,7 @@
-//! Both sides of fetching a segment that a leader has just sealed or merged. `millpond::transfer::wire` describes what travels.
+//! Client and server for fetching a segment that the leader has just sealed or compacted. See `millpond::transfer::wire` for the messages.
 //!
-//! One block is on its way at a time, so entries wait behind little. Nothing is leased: a follower that comes too late encodes for itself.
+//! Only one block is in flight at a time, so Raft entries are not delayed much. The segment is not leased: a follower that is too late
+//! encodes its own.
 
 use bytes::Bytes;
 use millpond::id::{NodeId, Offset, ShardId};
@@ -15,18 +16,18 @@ use crate::messages::ReplicaMessage;
 use crate::site::Site;
 use crate::supervision::Own;
 
-/// All blocks of a segment, not proven yet.
+/// The unverified blocks of a segment.
 #[derive(Debug)]
 pub struct Fetched {
     /// In the order of the leader's file.
     pub blocks: Vec<Bytes>,
-    /// Their part of `limits::FETCHED_BYTES_MAX`.
+    /// The blocks' share of `limits::FETCHED_BYTES_MAX`.
     pub room: OwnedSemaphorePermit,
 }
 
-/// Answers with a block of a segment that the replica here has written.
+/// Responds with one block of a segment that the local replica wrote.
 pub fn serve(site: &Site, body: &[u8], answer: Answer) {
-    // Dropped, the answer says that nobody answered.
+    // Dropping `answer` reports the call as unanswered.
     let Ok(BlockRequest { shard, offsets, block }) = BlockRequest::decode(body) else { return };
     let Some(replica) = site.board.replica(shard) else { return };
     let (site, (reply, found)) = (site.clone(), oneshot::channel());
@@ -43,7 +44,7 @@ pub fn serve(site: &Site, body: &[u8], answer: Answer) {
     });
 }
 
-/// Fetches a segment for a life of a replica. `None` where the leader is slow, gone, or does not give it.
+/// Fetches a segment for one incarnation of a replica. Returns `None` if the leader is slow, unreachable or refuses.
 pub async fn fetch(
     site: &Site,
     leader: NodeId,
@@ -68,7 +69,7 @@ pub async fn fetch(
     timeout(limits::FETCHED_WITHIN, all).await.ok()?
 }
 
-/// Asks until the leader has written the segment.
+/// Requests one block, and polls while the leader is still writing the segment.
 async fn ask(site: &Site, leader: NodeId, request: BlockRequest, waiting: &Own<ReplicaMessage>) -> Option<Block> {
     while waiting.is_current() {
         let why = match site.links.call(leader, Method::Block, request.encode(), limits::FETCHED_WITHIN).await {
@@ -82,7 +83,7 @@ async fn ask(site: &Site, leader: NodeId, request: BlockRequest, waiting: &Own<R
             }
             Err(error) => error.to_string(),
         };
-        tracing::debug!(name: "leader_segment_unavailable", shard = %request.shard, why, "the leader's segment does not come");
+        tracing::debug!(name: "leader_segment_unavailable", shard = %request.shard, why, "cannot fetch the leader's segment");
         break;
     }
     None

@@ -1,10 +1,9 @@
-//! `GROUP/fetcher`: copies the newest snapshot of a group from other nodes into the group's folder.
+//! The `GROUP/fetcher` actor: downloads a group's newest snapshot from other nodes into the group's directory.
 //!
-//! Parent: `shard-N` or `metadata`. It is asked for one copy at a time, and tells whoever asked how it ended. It asks other nodes
-//! through the links, no faster than the node's pace, and works on files on worker threads. `millpond::transfer::Fetch` decides.
+//! Parent: `shard-N` or `metadata`. It runs one transfer at a time, within the node's rate limit, and reports the result to the requester.
+//! File I/O runs on worker threads. The state machine `millpond::transfer::Fetch` makes the decisions.
 //!
-//! A restart loses the copy at hand, and whoever asked hears of it. The files that were copied stay, and the next copy goes on with
-//! them.
+//! A restart fails the current transfer. Files already downloaded are kept, and the next transfer resumes from them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,44 +22,40 @@ use crate::site::copies::{CopyKind, CopyProgress};
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};
 
-/// What a fetcher does.
 #[derive(Debug)]
 pub enum FetcherMessage {
-    /// Copy a snapshot. One that is asked for while another copy runs waits for it, unless that is as good; of those that
-    /// wait only the latest is kept.
+    /// Fetches a snapshot. If the running transfer satisfies the request, the request takes over its reply. Otherwise it waits, and
+    /// replaces any request that is already waiting.
     Fetch {
-        /// The snapshot must reach this entry.
+        /// The snapshot must cover at least this entry.
         at_least: Index,
-        /// The nodes that may have it, in the order in which they are asked.
+        /// The nodes to try, in order.
         sources: Vec<NodeId>,
-        /// Who is told the outcome.
         reply: FetchReply,
     },
-    /// There is room for one more copy on this node.
+    /// One of the node's transfer slots was acquired.
     Place(OwnedSemaphorePermit),
-    /// Something a copy waits for.
+    /// An I/O operation of a transfer ended.
     Told {
-        /// Which copy.
+        /// The transfer's sequence number.
         number: u64,
-        /// What.
         event: Event,
     },
-    /// Work on a file panicked on a worker thread; named, for the tree.
+    /// A file operation panicked on a worker thread. Contains its name, for the supervision tree.
     Panicked(&'static str),
-    /// Time has passed for a copy.
     Tick {
-        /// Which copy.
+        /// The transfer's sequence number.
         number: u64,
     },
 }
 
-/// Who is told what came of a copy. Dropped, it says that nothing did.
+/// The reply handle for a transfer. If it is dropped unused, it reports an error.
 pub struct FetchReply(Option<Tell>);
 
 type Tell = Box<dyn FnOnce(Result<Arrived, String>) + Send>;
 
 impl FetchReply {
-    /// Calls this with the outcome, once; it must not block.
+    /// Replies through a callback, which is called once and must not block.
     pub fn new(tell: impl FnOnce(Result<Arrived, String>) + Send + 'static) -> Self {
         Self(Some(Box::new(tell)))
     }
@@ -84,33 +79,28 @@ impl fmt::Debug for FetchReply {
 
 impl Drop for FetchReply {
     fn drop(&mut self) {
-        self.tell(Err("the copy was interrupted, or another request took its place".to_owned()));
+        self.tell(Err("the transfer was interrupted or replaced by another request".to_owned()));
     }
 }
 
-/// Runs one fetcher.
 #[derive(Debug)]
 pub struct Fetcher;
 
-/// What a fetcher starts with.
 #[derive(Clone, Debug)]
 pub struct FetcherArguments {
-    /// The group.
     pub shard: ShardId,
-    /// The group's folder: nothing else works in it while names are given.
+    /// The lock on the group's directory, held while files get their final names.
     pub folder: Folder,
-    /// The unfinished files in it, which only fetchers of this group touch; one for all lives.
+    /// The lock on the partial downloads. Only this group's fetcher uses it, across all its incarnations.
     pub parts: Folder,
-    /// The node's handles.
     pub site: Site,
 }
 
-/// The state of a fetcher.
 #[derive(Debug)]
 pub struct FetcherState {
     myself: Own<FetcherMessage>,
     arguments: FetcherArguments,
-    /// Counts the copies of this life.
+    /// The sequence number of this incarnation's latest transfer.
     number: u64,
     running: Option<Running>,
     waiting: Option<Request>,
@@ -128,17 +118,17 @@ struct Running {
     request: Request,
     fetch: Fetch,
     shown: CopyProgress,
-    /// Whether there is room for it; before, it only waits.
+    /// The transfer slot. The transfer does not start until it has one.
     place: Option<OwnedSemaphorePermit>,
 }
 
-/// The fetcher of a group, below the supervisor of that group.
+/// Returns the child spec of a group's fetcher.
 pub fn fetcher_spec(site: &Site, shard: ShardId, folder: &Folder) -> ChildSpec {
     let arguments = FetcherArguments { shard, folder: folder.clone(), parts: Folder::default(), site: site.clone() };
     ChildSpec::new(&fetcher_seat(site, shard), site.env.knobs.isolated, move || (Fetcher, arguments.clone()))
 }
 
-/// Where the fetcher of a group is reached.
+/// Returns the address of a group's fetcher.
 pub fn fetcher_seat(site: &Site, shard: ShardId) -> Address<FetcherMessage> {
     site.tree.seat(&format!("{shard}/fetcher"), Some(&shard.to_string()))
 }
@@ -206,11 +196,11 @@ impl FetcherState {
         let fetch = Fetch::new(self.arguments.shard, request.at_least, request.sources.clone());
         let shown = self.arguments.site.transfers.copies().begin(self.arguments.shard, CopyKind::Snapshot);
         self.running = Some(Running { request, fetch, shown, place: None });
-        self.myself.detail("copy", "waits for room");
+        self.myself.detail("copy", "waiting for a transfer slot");
         let (places, myself) = (self.arguments.site.transfers.places(), self.myself.clone());
         tokio::spawn(async move {
-            let place = places.acquire_owned().await.expect("it is never closed");
-            // A life that ended gives the room back.
+            let place = places.acquire_owned().await.expect("the semaphore is never closed");
+            // If this incarnation has stopped, dropping the message releases the slot.
             let _ = myself.cast(FetcherMessage::Place(place));
         });
     }
@@ -242,7 +232,7 @@ impl FetcherState {
         let (shard, disk) = (self.arguments.shard, Arc::clone(&self.arguments.site.env.disk));
         match effect {
             Effect::Survey { ticket } => {
-                self.work(&self.arguments.folder, "looking at what is here", move || {
+                self.work(&self.arguments.folder, "listing local files", move || {
                     let outcome = copy::survey(&*disk, shard).map_err(|error| error.to_string());
                     Event::Surveyed { ticket, outcome }
                 });
@@ -251,13 +241,13 @@ impl FetcherState {
             Effect::AskChunk { ticket, source, request } => self.ask_chunk(ticket, source, request),
             Effect::Append { ticket, name, bytes, offset, piece } => {
                 self.arguments.site.metrics.transferred("fetched", piece.len() as u64);
-                self.work(&self.arguments.parts, "writing a copy", move || {
+                self.work(&self.arguments.parts, "writing a downloaded chunk", move || {
                     let outcome = copy::append(&*disk, shard, &name, bytes, offset, &piece);
                     Event::Appended { ticket, outcome: outcome.map_err(|error| error.to_string()) }
                 });
             }
             Effect::Measure { ticket, name } => {
-                self.work(&self.arguments.parts, "reading a file back", move || {
+                self.work(&self.arguments.parts, "verifying a downloaded file", move || {
                     let outcome = copy::measure(&*disk, shard, &name).map_err(|error| error.to_string());
                     Event::Measured { ticket, outcome }
                 });
@@ -286,7 +276,7 @@ impl FetcherState {
         tokio::spawn(async move {
             let read = |bytes: Bytes| Manifest::decode(&bytes).map_err(|error| Failure::Lost(error.to_string()));
             let outcome = call.await.map_err(failure).and_then(read);
-            // A life that ended needs no answer.
+            // The response is not needed if this incarnation has stopped.
             let _ = myself.cast(FetcherMessage::Told { number, event: Event::Manifest { ticket, outcome } });
         });
     }
@@ -298,7 +288,7 @@ impl FetcherState {
             tokio::time::sleep(wait).await;
             let call = links.call(source, Method::Chunk, request.encode(), limits::TRANSFER_CHUNK_DEADLINE);
             let outcome = call.await.map_err(failure);
-            // A life that ended needs no answer.
+            // The response is not needed if this incarnation has stopped.
             let _ = myself.cast(FetcherMessage::Told { number, event: Event::Chunk { ticket, outcome } });
         });
     }
@@ -309,13 +299,13 @@ impl FetcherState {
         match &outcome {
             Ok(arrived) => {
                 metrics.transfer_ended("arrived");
-                self.myself.detail("copy", format_args!("arrived through {}", arrived.position.index));
-                tracing::info!(%shard, index = arrived.position.index.0, "a snapshot was copied");
+                self.myself.detail("copy", format_args!("fetched the snapshot at entry {}", arrived.position.index));
+                tracing::info!(%shard, index = arrived.position.index.0, "snapshot transfer completed");
             }
             Err(why) => {
                 metrics.transfer_ended("failed");
-                self.myself.detail("copy", format_args!("given up: {why}"));
-                tracing::warn!(%shard, reason = %why, "a snapshot was not copied");
+                self.myself.detail("copy", format_args!("failed: {why}"));
+                tracing::warn!(%shard, reason = %why, "snapshot transfer failed");
             }
         }
         if let Some(waiting) = self.waiting.take() {
@@ -328,7 +318,7 @@ impl FetcherState {
     }
 }
 
-/// What a call that gave nothing says of the node that was asked.
+/// Classifies a failed call to a source node.
 fn failure(error: CallError) -> Failure {
     let why = error.to_string();
     match error {
@@ -338,8 +328,8 @@ fn failure(error: CallError) -> Failure {
             FaultCode::Overloaded => Failure::Busy(why),
             FaultCode::UnknownMethod | FaultCode::Unanswered | FaultCode::TooLarge => Failure::Lost(why),
             FaultCode::Application => match Refusal::decode(&fault.detail) {
-                Refusal::Busy => Failure::Busy(format!("node {node} serves too many copies")),
-                Refusal::Gone => Failure::Gone(format!("node {node} has not the file any more")),
+                Refusal::Busy => Failure::Busy(format!("node {node} is serving too many transfers")),
+                Refusal::Gone => Failure::Gone(format!("node {node} no longer has the file")),
                 Refusal::NoSnapshot => Failure::Lost(format!("node {node} has no snapshot")),
                 Refusal::Failed(why) => Failure::Lost(format!("node {node}: {why}")),
             },

@@ -1,5 +1,5 @@
-//! Copies of snapshots between nodes: `fetcher` makes one for a group of this node, `source` serves those that other nodes make from
-//! here.
+//! File transfers between nodes. `fetcher` downloads a snapshot for a local group, `source` serves snapshots to other nodes, and `blocks`
+//! transfers a newly sealed segment from a leader to its followers.
 
 pub mod blocks;
 pub mod fetcher;

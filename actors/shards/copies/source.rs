@@ -1,8 +1,8 @@
-//! The serving side of copies. Another node asks what the newest snapshot of a group here consists of, and then for its files,
-//! piece by piece. `millpond::transfer::wire` describes what travels.
+//! The server side of snapshot transfers. Another node requests the manifest of a group's newest snapshot, then its files in chunks. See
+//! `millpond::transfer::wire` for the messages.
 //!
-//! It reads on worker threads, for a bounded number of requests at once. The others hear that this node is overloaded. The group
-//! does not have to run here: files are enough.
+//! Reads run on worker threads, with a limit on concurrent requests. Further requests are refused as overloaded. Only the group's files are
+//! needed, so its replica does not have to be running.
 
 use bytes::Bytes;
 use millpond::id::{NodeId, ShardId};
@@ -16,18 +16,17 @@ use crate::env::Lane;
 use crate::links::{Answer, Fault, FaultCode};
 use crate::site::Site;
 
-/// How often the newest snapshot is looked for, where a newer one takes its place meanwhile.
+/// The number of attempts to lease the newest snapshot, which a newer one may replace at any time.
 const LOOKS_MAX: u32 = 3;
 
-/// Answers with the manifest of the newest snapshot of a group, and keeps its files for the node that asks where it wants
-/// them.
+/// Responds with the manifest of a group's newest snapshot, and leases its files to the caller if requested.
 pub fn manifest(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
     let here = site.clone();
     run(site, answer, move || read_manifest(&here, from, &body));
 }
 
-/// Answers with a piece of a file that the node that asks has a lease of, at the node's pace: whoever asks waits for a
-/// handful of pieces at once, so few are held back here.
+/// Responds with a chunk of a file that is leased to the caller, within the node's rate limit. A caller has only a few requests in flight,
+/// so few wait here.
 pub fn chunk(site: &Site, from: NodeId, body: Bytes, answer: Answer) {
     let length = ChunkRequest::decode(&body).ok().flatten().map_or(0, |request| u64::from(request.length));
     let (here, wait) = (site.clone(), site.transfers.reserve_serving(length));
@@ -51,7 +50,7 @@ pub(super) fn run(site: &Site, answer: Answer, work: impl FnOnce() -> Result<Byt
         return;
     };
     let job = move || {
-        // Dropped by a panic, the answer says that nobody answered.
+        // If the job panics, dropping `answer` reports the call as unanswered.
         answer.send(work().map_err(|refusal| Fault::application(refusal.encode())));
         drop(place);
     };
@@ -64,42 +63,45 @@ fn read_manifest(site: &Site, from: NodeId, body: &[u8]) -> Result<Bytes, Refusa
     Ok(manifest.encode())
 }
 
-/// The manifest of the newest snapshot of a group here, without a lease: its files may go at any time. Blocking.
+/// Returns the manifest of a group's newest snapshot without a lease, so its files may be deleted at any time. Blocking.
 fn named(site: &Site, shard: ShardId) -> Result<Manifest, Refusal> {
     let newest = copy::newest(&*site.env.disk, shard).map_err(failed)?.ok_or(Refusal::NoSnapshot)?;
     let (bytes, hash) = (newest.file.bytes, newest.file.hash);
     Ok(Manifest { lease: 0, position: newest.position, bytes, hash, segments: newest.segments })
 }
 
-/// The manifest of the newest snapshot of a group here, its files leased to a node; blocking.
+/// Returns the manifest of a group's newest snapshot and leases its files to a node. Blocking.
 pub fn newest(site: &Site, from: NodeId, purpose: Purpose, shard: ShardId) -> Result<Manifest, Refusal> {
     let (disk, transfers) = (&*site.env.disk, &site.transfers);
     for _ in 0..LOOKS_MAX {
         let newest = copy::newest(disk, shard).map_err(failed)?.ok_or(Refusal::NoSnapshot)?;
         let (position, segments) = (newest.position, newest.segments);
         if segments.len() > limits::TRANSFER_SEGMENTS_MAX {
-            return Err(Refusal::Failed(format!("{} segments are too many to be copied", segments.len())));
+            return Err(Refusal::Failed(format!(
+                "the snapshot has too many segments to transfer ({})",
+                segments.len()
+            )));
         }
         let now = transfers.now();
         let lease = transfers.leases().give(now, from, purpose, shard, position.index, &segments);
         let lease = lease.ok_or(Refusal::Busy)?;
-        // What was removed before the lease was given is not missed later.
+        // A file may have been deleted before the lease was granted.
         if copy::is_there(disk, shard, position.index, &segments).map_err(failed)? {
-            tracing::info!(%shard, node = from.0, index = position.index.0, "a snapshot is copied from here");
+            tracing::info!(%shard, node = from.0, index = position.index.0, "serving a snapshot to another node");
             return Ok(Manifest { lease, position, bytes: newest.file.bytes, hash: newest.file.hash, segments });
         }
     }
-    Err(Refusal::Failed("files of its newest snapshot are missing".to_owned()))
+    Err(Refusal::Failed("files of the newest snapshot are missing".to_owned()))
 }
 
 fn read_chunk(site: &Site, from: NodeId, body: &[u8]) -> Result<Bytes, Refusal> {
-    let too_long = || Refusal::Failed("a piece may not be that long".to_owned());
+    let too_long = || Refusal::Failed("the requested chunk is too large".to_owned());
     let piece = piece(site, from, ChunkRequest::decode(body).map_err(unreadable)?.ok_or_else(too_long)?)?;
     site.metrics.transferred("served", piece.len() as u64);
     Ok(piece)
 }
 
-/// A piece of a file that is leased to a node; blocking.
+/// Reads a chunk of a file that is leased to a node. Blocking.
 pub fn piece(site: &Site, from: NodeId, request: ChunkRequest) -> Result<Bytes, Refusal> {
     let now = site.transfers.now();
     let path = site.transfers.leases().used(now, from, request.lease, request.shard, request.file);
@@ -109,7 +111,7 @@ pub fn piece(site: &Site, from: NodeId, request: ChunkRequest) -> Result<Bytes, 
 }
 
 fn failed(error: SnapshotError) -> Refusal {
-    tracing::warn!(%error, "a snapshot cannot be read for another node");
+    tracing::warn!(%error, "cannot read a snapshot that another node requested");
     Refusal::Failed(error.to_string())
 }
 

@@ -1,4 +1,4 @@
-//! Copies between two nodes in one process, over a network in memory and in paused time.
+//! Tests of transfers between two nodes in one process, with an in-memory network and paused time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,7 +41,7 @@ pub(crate) const SHARD: ShardId = ShardId(2);
 pub(crate) const SOURCE: NodeId = NodeId(1);
 pub(crate) const TARGET: NodeId = NodeId(2);
 
-/// Hands frames straight to the other node's links.
+/// Delivers frames directly to the other node's links.
 #[derive(Debug, Default)]
 struct Wire(Mutex<BTreeMap<NodeId, Links>>);
 
@@ -54,7 +54,7 @@ impl PeerLink for Wire {
     }
 }
 
-/// Serves copies and nothing else.
+/// A peer handler that serves only transfer requests.
 #[derive(Default)]
 struct Desk(OnceLock<Site>);
 
@@ -147,7 +147,7 @@ async fn node(node: NodeId, peer: NodeId, wire: &Arc<Wire>, actors: fn(&Site) ->
     Node { site, disk, _root: root }
 }
 
-/// A source and a target that are connected.
+/// Returns a connected source and target.
 async fn pair() -> (Node, Node) {
     let actors = |site: &Site| {
         let folder = Folder::default();
@@ -156,7 +156,7 @@ async fn pair() -> (Node, Node) {
     pair_of(actors).await
 }
 
-/// Two nodes that are connected, with these actors on each.
+/// Returns two connected nodes that each run these actors.
 pub(crate) async fn pair_of(actors: fn(&Site) -> Vec<ChildSpec>) -> (Node, Node) {
     let wire = Arc::new(Wire::default());
     let source = node(SOURCE, TARGET, &wire, actors).await;
@@ -168,12 +168,12 @@ pub(crate) async fn pair_of(actors: fn(&Site) -> Vec<ChildSpec>) -> (Node, Node)
     (source, target)
 }
 
-/// Writes a snapshot through `index` with segments of so many bytes each.
+/// Writes a snapshot at `index` with segments of the given sizes in bytes.
 pub(crate) fn store(disk: &LossyDisk, index: u64, segments: &[usize]) -> Vec<SegmentMeta> {
     store_as(disk, index, segments, 1)
 }
 
-/// The same, with records of this digest in each.
+/// Like `store`, but gives every segment this digest.
 pub(crate) fn store_as(disk: &LossyDisk, index: u64, segments: &[usize], digest: u128) -> Vec<SegmentMeta> {
     let seal = |(at, bytes): (u64, &usize)| {
         let mut writer = SegmentWriter::create(disk, SHARD, Offset(at)).unwrap();
@@ -215,7 +215,7 @@ fn fetch(node: &Node, at_least: u64, sources: &[NodeId]) -> oneshot::Receiver<Re
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_travels_from_one_node_to_another_at_the_node_s_pace() {
+async fn a_snapshot_is_transferred_within_the_rate_limit() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[100, 600_000, 8 << 20]);
     let began = Instant::now();
@@ -241,7 +241,7 @@ async fn a_snapshot_travels_from_one_node_to_another_at_the_node_s_pace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_stores_records_holds_the_copy_to_its_pace_and_an_idle_one_does_not() {
+async fn a_source_limits_the_transfer_rate_only_while_it_ingests() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[8 << 20]);
     let began = Instant::now();
@@ -254,11 +254,11 @@ async fn a_source_that_stores_records_holds_the_copy_to_its_pace_and_an_idle_one
     store(&source.disk, 50, &[8 << 20, 8 << 20]);
     let began = Instant::now();
     fetch(&target, 50, &[SOURCE]).await.unwrap().unwrap();
-    assert!(began.elapsed() < held, "{:?} where it was {held:?}", began.elapsed());
+    assert!(began.elapsed() < held, "the idle transfer took {:?}, the limited one {held:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fetcher_that_is_restarted_says_so_and_goes_on_with_what_it_has() {
+async fn a_restarted_fetcher_fails_its_transfer_and_the_next_one_resumes_it() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[3 << 20, 3 << 20]);
     target.site.transfers.stores();
@@ -275,11 +275,11 @@ async fn a_fetcher_that_is_restarted_says_so_and_goes_on_with_what_it_has() {
     let fetched =
         text.lines().find_map(|line| line.strip_prefix("millpond_transfer_bytes_total{direction=\"fetched\"} "));
     let again = fetched.unwrap().parse::<u64>().unwrap() - total;
-    assert!(again <= 2 * limits::TRANSFER_CHUNK_BYTES as u64, "{again} bytes were copied twice");
+    assert!(again <= 2 * limits::TRANSFER_CHUNK_BYTES as u64, "{again} bytes were transferred twice");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_that_cannot_be_made_says_why() {
+async fn a_failed_transfer_reports_its_cause() {
     let (source, target) = pair().await;
     let error = fetch(&target, 40, &[TARGET]).await.unwrap().unwrap_err();
     assert!(error.contains("no other node"), "{error}");
@@ -294,7 +294,7 @@ async fn a_copy_that_cannot_be_made_says_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_copy_that_is_asked_for_meanwhile_follows() {
+async fn a_request_for_a_newer_snapshot_runs_after_the_current_transfer() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[3 << 20]);
     target.site.transfers.stores();
@@ -310,7 +310,7 @@ async fn a_newer_copy_that_is_asked_for_meanwhile_follows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_copied_stays_until_its_lease_ends() {
+async fn leased_files_are_kept_until_the_lease_ends() {
     let (source, target) = pair().await;
     let old = store(&source.disk, 40, &[1_000, 2_000]);
     let body = ManifestRequest { shard: SHARD, keep: true }.encode();
@@ -322,7 +322,11 @@ async fn what_is_copied_stays_until_its_lease_ends() {
     let body = ManifestRequest { shard: SHARD, keep: false }.encode();
     let call = target.site.links.call(SOURCE, Method::Manifest, body, Duration::from_secs(1));
     let compared = Manifest::decode(&call.await.unwrap()).unwrap();
-    assert_eq!((compared.lease, compared.position.index), (0, Index(50)), "who compares takes nobody's lease");
+    assert_eq!(
+        (compared.lease, compared.position.index),
+        (0, Index(50)),
+        "a manifest request for comparison takes no lease"
+    );
     let clean = || {
         snapshot::remove_older(disk, SHARD, Index(50)).unwrap();
         segment::remove_unregistered(disk, SHARD, &new).unwrap();
@@ -337,7 +341,7 @@ async fn what_is_copied_stays_until_its_lease_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_retention_ends_or_a_merge_replaces_while_it_is_copied_is_removed_once_its_lease_has_ended() {
+async fn an_obsolete_segment_is_deleted_once_its_lease_ends() {
     let (source, target) = pair().await;
     let segments = store(&source.disk, 40, &[1_000, 2_000, 3_000]);
     let body = ManifestRequest { shard: SHARD, keep: true }.encode();
@@ -354,11 +358,11 @@ async fn what_retention_ends_or_a_merge_replaces_while_it_is_copied_is_removed_o
     assert!(copy::is_there(disk, SHARD, Index(40), &segments).unwrap());
     tokio::time::sleep(limits::TRANSFER_LEASE).await;
     let there = |at: usize| copy::is_there(disk, SHARD, Index(40), &segments[at..=at]).unwrap();
-    assert_eq!([0, 1, 2].map(there), [false, true, false], "what the snapshot names stays");
+    assert_eq!([0, 1, 2].map(there), [false, true, false], "a segment that the snapshot lists is kept");
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_past_the_bound_are_asked_to_come_again() {
+async fn a_read_over_the_concurrency_limit_is_retried() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[1_000]);
     let reads = source.site.transfers.reads();

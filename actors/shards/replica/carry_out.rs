@@ -1,4 +1,4 @@
-//! Steps the core of a replica and carries out what it answers. Deciding is the core's; this file only does.
+//! Steps the Raft state machine and carries out its effects.
 
 use std::collections::VecDeque;
 
@@ -20,15 +20,15 @@ use crate::messages::append::AppendOutcome;
 use crate::supervision::ActorError;
 
 impl ReplicaState {
-    /// Steps the core once and carries out its effects. Applying is at once, so its outcome is the next event.
+    /// Steps Raft and carries out the effects. Entries are applied synchronously, and the result is fed back as the next event.
     pub(super) fn advance(&mut self, event: Event) -> Result<(), ActorError> {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let Some(core) = &mut self.core else { return Ok(()) };
-            assert!(self.effects.is_empty(), "the effects of one step are carried out before the next");
+            assert!(self.effects.is_empty(), "the effects of a step must be carried out before the next step");
             match core.step(event, &mut self.effects) {
                 Err(error) if error.class() != Class::Fatal => {
-                    tracing::warn!(shard = %self.arguments.group.shard, %error, "an event was refused");
+                    tracing::warn!(shard = %self.arguments.group.shard, %error, "Raft rejected an event");
                 }
                 outcome => outcome?,
             }
@@ -78,7 +78,7 @@ impl ReplicaState {
             }
             Effect::ReadLost { ticket, why } => {
                 if let Some(reply) = self.reads.remove(&ticket) {
-                    // Who no longer waits for a read gave up on it.
+                    // The caller may have stopped waiting.
                     let _ = reply.send(Err(match why {
                         ReadLoss::NotLeader { .. } => ReadRefusal::NotLeader(self.leader()),
                         ReadLoss::Busy | ReadLoss::Late => ReadRefusal::Busy,
@@ -105,7 +105,7 @@ impl ReplicaState {
                 tracing::info!(
                     name: "membership_changed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = index.0,
                     voters = ?members.voters, outgoing = ?members.outgoing, learners = ?members.learners,
-                    "members changed"
+                    "group membership changed"
                 );
                 self.publish();
             }
@@ -114,7 +114,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// A proposal of this leader is not coming to be, or nobody knows.
+    /// Responds to a proposal that was refused or whose outcome is unknown.
     fn end_proposal(&mut self, ticket: u64, outcome: AppendOutcome) -> Result<(), ActorError> {
         self.step_lifecycle(LifecycleEvent::ProposalFailed { ticket })?;
         if let Some((reply, _)) = self.proposals.remove(&ticket) {
@@ -150,8 +150,8 @@ impl ReplicaState {
             name: "entry_applied", node = self.arguments.env.node.0, shard = %self.arguments.group.shard, index = committed.index.0,
             term = committed.term.0, sum = xxh3_64(&committed.payload), "applied"
         );
-        let machine = self.machine.as_mut().expect("nothing is committed before the snapshot was read");
-        // A change of members means nothing to the state, which passes its index all the same: reads wait for it.
+        let machine = self.machine.as_mut().expect("entries are committed only after the snapshot is loaded");
+        // A membership change is applied as an empty entry. It must still advance the applied index, which reads wait for.
         let payload = match committed.kind {
             EntryKind::Normal => committed.payload,
             EntryKind::Configuration | EntryKind::JointConfiguration => Bytes::new(),
@@ -178,8 +178,8 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// The last entry that need not stay in memory: its records were joined with others, and every follower that answers has it.
-    /// One that does not is sent what the disk holds.
+    /// Returns the last entry that can be evicted from memory: the head no longer references its payload, and every responsive follower has
+    /// it. Other followers are served from the WAL.
     fn joined(&self) -> Option<Index> {
         let (machine, core) = (self.machine.as_ref()?, self.core.as_ref()?);
         let joined = machine.joined().min(machine.applied());
@@ -191,17 +191,17 @@ impl ReplicaState {
         matched.map_or(Some(joined), |matched| Some(matched.min(joined)).filter(|through| *through > core.evicted()))
     }
 
-    /// Answers the reads whose index is applied.
+    /// Responds to the reads whose index is applied.
     fn ripe_reads(&mut self) {
         let Some(machine) = &self.machine else { return };
         let later = self.ripening.split_off(&Index(machine.applied().0 + 1));
         for reply in std::mem::replace(&mut self.ripening, later).into_values().flatten() {
-            // Who no longer waits for a read gave up on it.
+            // The caller may have stopped waiting.
             let _ = reply.send(machine.view().ok_or(ReadRefusal::NoRecords));
         }
     }
 
-    /// Shows on the board how this replica stands.
+    /// Publishes the replica's full status to the shared node state.
     pub(super) fn publish(&self) {
         let arguments = &self.arguments;
         let standing = self.standing();
@@ -217,8 +217,7 @@ impl ReplicaState {
         arguments.board.stands(standing);
     }
 
-    /// Shows how far this replica has come. All else that it stands for changes rarely and is shown then, or with a tick: with each
-    /// entry it would cost more than the entry.
+    /// Publishes only the fields that change with each entry. Publishing the full status would cost more than applying the entry.
     fn went_on(&self) {
         let (Some(machine), Some(core)) = (&self.machine, &self.core) else { return };
         self.arguments.board.went_on(self.arguments.group.shard, |standing| {
@@ -269,7 +268,7 @@ impl ReplicaState {
     }
 }
 
-/// What each entry changes.
+/// Copies the state machine's progress into the status.
 fn show_progress(standing: &mut Standing, machine: &Machine) {
     standing.applied = machine.applied();
     standing.next_offset = machine.next_offset();

@@ -1,7 +1,7 @@
-//! How a replica gets a snapshot when its leader's log does not reach back far enough.
+//! Fetches a snapshot if the leader has trimmed entries that this replica lacks.
 //!
-//! The fetcher copies one into the group's folder, and the replica begins a new life from it. Nothing is sealed meanwhile: a segment
-//! or snapshot of the old state could come to lie over one that was copied.
+//! The fetcher downloads the snapshot into the group's directory, and the replica restarts from it. Sealing pauses meanwhile, because a
+//! segment or snapshot of the old state could overwrite a downloaded one.
 
 use millpond::entry::Position;
 use millpond::id::{NodeId, ReplicaId};
@@ -17,23 +17,23 @@ use crate::supervision::ActorError;
 /// A snapshot that this replica needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Copying {
-    /// Who offered it.
+    /// The leader that offered the snapshot.
     leader: ReplicaId,
-    /// What it must reach.
+    /// The snapshot must cover at least this entry.
     position: Position,
-    /// Whether the fetcher was asked.
+    /// True once the request was sent to the fetcher.
     begun: bool,
 }
 
 impl ReplicaState {
-    /// A leader offers a snapshot. One that is offered while another is copied is remembered in case that one fails.
+    /// Handles a leader's snapshot offer. An offer that arrives during a transfer is kept in case that transfer fails.
     pub(super) fn offered(&mut self, leader: ReplicaId, position: Position) {
         let begun = self.copying.is_some_and(|copying| copying.begun);
         self.copying = Some(Copying { leader, position, begun });
         self.begin_copy();
     }
 
-    /// Asks for the copy as soon as nobody works in the folder.
+    /// Starts a waiting transfer, unless a worker is writing to the directory.
     pub(super) fn begin_copy(&mut self) {
         if self.lifecycle.is_worker_busy() {
             return;
@@ -42,20 +42,20 @@ impl ReplicaState {
         copying.begun = true;
         let Copying { leader, position, .. } = *copying;
         let myself = self.myself.clone();
-        // A life that ended is offered a snapshot again.
+        // If this incarnation has stopped, the next one is offered a snapshot again.
         let reply = FetchReply::new(move |outcome| drop(myself.cast(ReplicaMessage::Copied(outcome))));
         let ask = FetcherMessage::Fetch { at_least: position.index, sources: self.sources(leader), reply };
-        // A fetcher that is not there drops the reply, which says so.
+        // If the fetcher is not running, the reply is dropped and reports an error.
         let _ = self.arguments.fetcher.cast(ask);
     }
 
-    /// The nodes that may have a snapshot, that of the leader first.
+    /// Returns the nodes that may have a snapshot, starting with the leader's.
     fn sources(&self, leader: ReplicaId) -> Vec<NodeId> {
         let others = self.homes.iter().filter(|(id, _)| **id != leader).map(|(_, node)| *node);
         self.home(leader).into_iter().chain(others).collect()
     }
 
-    /// The fetcher is done.
+    /// Handles the end of a transfer.
     pub(super) fn copied(&mut self, outcome: Result<Arrived, String>) -> Result<(), ActorError> {
         let Some(copying) = self.copying.filter(|copying| copying.begun) else { return Ok(()) };
         let needed = |position| self.core.as_ref().is_some_and(|core| core.install_hard_state(position).is_some());
@@ -65,11 +65,11 @@ impl ReplicaState {
                     name: "snapshot_installed", node = self.arguments.env.node.0, shard = %self.arguments.group.shard,
                     index = arrived.position.index.0, "snapshot installed"
                 );
-                self.myself.renew("it begins anew from a snapshot that was copied");
+                self.myself.renew("restarting from a fetched snapshot");
                 return Ok(());
             }
             Ok(_) => {
-                // What was offered meanwhile may be needed still.
+                // A snapshot that was offered during the transfer may still be needed.
                 self.copying = None;
                 self.retry_copy(copying.leader, copying.position);
                 if self.copying.is_some() {
@@ -78,7 +78,7 @@ impl ReplicaState {
             }
             Err(why) => {
                 let shard = self.arguments.group.shard;
-                tracing::debug!(%shard, reason = %why, "the snapshot is asked for again");
+                tracing::debug!(%shard, reason = %why, "snapshot transfer failed; will retry");
                 let retry = ReplicaMessage::RetryCopy { leader: copying.leader, position: copying.position };
                 drop(self.myself.cast_after(limits::COPY_RETRY, retry));
             }
@@ -87,7 +87,7 @@ impl ReplicaState {
         self.step_lifecycle(Event::Resumed)
     }
 
-    /// Asks once more, if it is still needed; of whoever leads by now.
+    /// Retries the transfer from the current leader, if the snapshot is still needed.
     pub(super) fn retry_copy(&mut self, leader: ReplicaId, position: Position) {
         let Some(core) = &self.core else { return };
         if self.copying.is_none() && core.install_hard_state(position).is_some() {

@@ -1,9 +1,8 @@
-//! `replica`: the shell of one `consensus::Replica` and of the state it replicates.
+//! The `replica` actor: drives one `consensus::Replica` and its state machine.
 //!
-//! Parent: `shard-N`, or `metadata`. It receives ticks, messages of its peers, proposals, reads and the outcomes of its
-//! own effects; it sends to the log-writer, to the links, to its sealer and snapshotter, and answers who asked. It
-//! starts by reading its snapshot, then opens the log, and takes part only when both are here. A restart loses what
-//! was not answered yet and nothing else: the next incarnation reads the same snapshot and the same log.
+//! Parent: `shard-N` or `metadata`. It receives ticks, Raft messages, proposals, reads and the results of its own effects. It sends to the
+//! WAL writer, to peers, and to its sealer and snapshotter. At startup it loads its snapshot, then its Raft log, and joins the group only
+//! when it has both. A restart loses only the unanswered requests, because the next incarnation reads the same snapshot and log.
 
 mod carry_out;
 mod copying;
@@ -47,44 +46,33 @@ use crate::site::folder::Folder;
 use crate::site::transfers::Transfers;
 use crate::supervision::{Actor, ActorError, Address, Own};
 
-/// Runs one replica.
 #[derive(Debug)]
 pub struct ReplicaActor;
 
-/// What a replica starts with.
 pub struct ReplicaArguments {
-    /// The group, and this replica. The one that leads first stands for election at once where nobody led yet, so that
-    /// leaders are spread from the start.
+    /// The group and the local replica. In a new group the preferred leader campaigns immediately, so that leaders are spread over the
+    /// nodes from the start.
     pub group: Group,
-    /// What the heads of the node may take.
+    /// The node's head memory limits.
     pub budget: Budget,
-    /// The folder of this group.
     pub folder: Folder,
-    /// The age at which a head is sealed although small.
+    /// A head older than this is sealed regardless of its size.
     pub head_age_max: Duration,
-    /// How long its records are kept.
     pub retention: Arc<Policy>,
-    /// Which of its segments are merged.
     pub merging: merging::Policy,
-    /// The one place for a shard that this node has merged.
+    /// The node's single compaction slot, shared by the shards that it leads.
     pub merges: Arc<Semaphore>,
-    /// Its sealer; the metadata group has none.
+    /// `None` for the metadata group.
     pub sealer: Option<Address<SealerMessage>>,
-    /// Its snapshotter.
     pub snapshotter: Address<SnapshotterMessage>,
-    /// Its fetcher.
     pub fetcher: Address<FetcherMessage>,
-    /// The node's WAL.
     pub log: Address<LogWriterMessage>,
-    /// The other nodes.
     pub links: Links,
-    /// Where it publishes how it stands.
+    /// The shared node state, where the replica publishes its status.
     pub board: Board,
-    /// Clock, randomness, disk, threads.
     pub env: Env,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// Copies, which make room for records.
+    /// Notified of ingest, so that transfers slow down for it.
     pub transfers: Transfers,
 }
 
@@ -107,19 +95,18 @@ impl ReplicaArguments {
     }
 }
 
-/// The state of a replica.
 pub struct ReplicaState {
     myself: Own<ReplicaMessage>,
     arguments: ReplicaArguments,
-    /// Where the replicas of the group are, as the cluster says.
+    /// The node of each replica in the group, according to the cluster state.
     homes: BTreeMap<ReplicaId, NodeId>,
-    /// Where others were heard from: a node that was away for long does not know all of them.
+    /// Replica locations learned from incoming messages. A node that was offline for long may have an outdated cluster state.
     heard: BTreeMap<ReplicaId, NodeId>,
-    /// Present when the snapshot was read.
+    /// `None` until the snapshot is loaded.
     machine: Option<Box<Machine>>,
-    /// What it was read from.
+    /// The snapshot that `machine` was restored from, if any.
     origin: Option<Origin>,
-    /// Present when the log was read.
+    /// `None` until the Raft log is loaded.
     core: Option<Core>,
     effects: Vec<Effect>,
     ticks: u64,
@@ -131,14 +118,14 @@ pub struct ReplicaState {
     lifecycle: Lifecycle,
     /// One entry for each pending seal of `lifecycle`, in the same order.
     seals: VecDeque<sealing::SealData>,
-    /// A snapshot that is needed, because the leader's log does not reach back far enough.
+    /// Set while the replica needs a snapshot because the leader has trimmed the entries that it lacks.
     copying: Option<copying::Copying>,
     /// Held while a seal of this leader compacts segments.
     compaction_slot: Option<OwnedSemaphorePermit>,
     started: Instant,
-    /// Bytes of entries given to the log-writer and not known to be durable, by the number of the write.
+    /// The payload bytes of each WAL write that is not yet durable, by write number.
     unpersisted: BTreeMap<u64, u64>,
-    /// Holds back what is sent to this shard while sealing is behind.
+    /// Applies backpressure to writes while sealing falls behind.
     pace: Pace,
 }
 
@@ -191,7 +178,7 @@ impl Actor for ReplicaActor {
 }
 
 impl Drop for ReplicaState {
-    /// A life that ended, however it ended, leads nothing.
+    /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
         let Group { shard, id, .. } = self.arguments.group;
         self.arguments.board.stands(Standing { phase: Phase::Down, replica: Some(id), ..Standing::unknown(shard) });
@@ -245,7 +232,7 @@ impl ReplicaState {
             }
             ReplicaMessage::SnapshotRepaired => {
                 if self.core.is_none() && self.machine.as_ref().is_some_and(|machine| machine.is_from_before_damage()) {
-                    self.myself.renew("it begins anew from a snapshot that was repaired");
+                    self.myself.renew("restarting from a repaired snapshot");
                 }
                 Ok(())
             }
@@ -264,7 +251,7 @@ impl ReplicaState {
     }
 
     fn restored(&mut self, outcome: Result<(Box<Machine>, Option<Origin>), String>) -> Result<(), ActorError> {
-        let (machine, origin) = outcome.map_err(|error| format!("the snapshot cannot be read: {error}"))?;
+        let (machine, origin) = outcome.map_err(|error| format!("cannot read the snapshot: {error}"))?;
         if let Machine::Metadata(metadata) = &*machine {
             self.arguments.board.cluster_is(Arc::clone(metadata.cluster()));
         }
@@ -283,13 +270,13 @@ impl ReplicaState {
         if incarnation != self.myself.incarnation() {
             return Ok(());
         }
-        let machine = self.machine.as_ref().expect("the log is opened after the snapshot was read");
+        let machine = self.machine.as_ref().expect("the Raft log is opened after the snapshot is loaded");
         let behind = self
             .origin
             .as_ref()
             .and_then(|Origin { position, .. }| Some((*position, hard_state_behind(&recovered, *position)?)));
         if let Some((at, hard_state)) = behind {
-            // The snapshot was copied: the log goes on behind it. Opened again once it says so.
+            // The snapshot was fetched from a peer and is ahead of the Raft log. Reset the log to it, then open the log again.
             return self.persist(0, LogOp::Install { at, hard_state });
         }
         let Group { shard, id, began, .. } = &self.arguments.group;
@@ -305,12 +292,12 @@ impl ReplicaState {
         let Members { voters, outgoing, learners, .. } = &options.members;
         tracing::debug!(
             name: "replica_started", node = self.arguments.env.node.0, shard = %shard, replica = id.0, index = machine.applied().0, ?voters,
-            ?outgoing, ?learners, "a replica begins"
+            ?outgoing, ?learners, "replica started"
         );
         match Core::new(options, recovered, machine.applied()) {
             Ok(core) => self.core = Some(core),
             Err(error) if machine.is_from_before_damage() => {
-                tracing::error!(shard = %self.arguments.group.shard, %error, "a replica waits for its snapshot to be repaired");
+                tracing::error!(shard = %self.arguments.group.shard, %error, "replica cannot start until its snapshot is repaired");
                 self.myself.detail("waits", format_args!("for its snapshot to be repaired: {error}"));
                 return Ok(());
             }
@@ -329,7 +316,7 @@ impl ReplicaState {
         self.homes = if homes.is_empty() { group.homes.clone() } else { homes };
     }
 
-    /// The node that a replica is on, as far as anybody said.
+    /// Returns the node of a replica, if known.
     fn home(&self, id: ReplicaId) -> Option<NodeId> {
         self.homes.get(&id).or_else(|| self.heard.get(&id)).copied()
     }
@@ -345,11 +332,11 @@ impl ReplicaState {
             self.heard.insert(*id, from);
         }
         match message {
-            // Behind a full disk entries would pile up in memory; raft sends again what is dropped here.
+            // Drop entries while the WAL is stalled, for example by a full disk, so that they do not pile up in memory. Raft resends them.
             Ok(message) if message.payload_bytes() > 0 && self.is_behind() => Ok(()),
             Ok(message) => self.advance(Event::Receive(message)),
             Err(error) => {
-                tracing::warn!(shard = %self.arguments.group.shard, %error, "a peer's message cannot be read and is dropped");
+                tracing::warn!(shard = %self.arguments.group.shard, %error, "dropping a Raft message that cannot be decoded");
                 Ok(())
             }
         }
@@ -378,14 +365,15 @@ impl ReplicaState {
         self.step_lifecycle(LifecycleEvent::RetentionCheck { tick })?;
         self.step_lifecycle(LifecycleEvent::KeyCheck { tick })?;
         if self.arguments.group.leads_first && self.core.as_ref().is_some_and(is_untouched) {
-            // The others may not run yet and then do not hear it: asked again with the next tick.
+            // The other replicas may not be running yet, so this is repeated on every tick.
             self.advance(Event::Campaign)?;
         }
         for _ in 0..limits::TICKS_AT_ONCE {
             self.advance(Event::Tick)?;
         }
-        // What an entry or an election changes is published at once; the rest, as who answers, may be a second old.
-        // Who plans a move waits for how far its replica follows; without one only learners may come or go, which has time.
+        // Changes from entries and elections are published immediately. The rest, such as which followers respond, may be a second old.
+        // During a move, publish and reconcile on every tick, because the planner waits for the new replica to catch up. Otherwise only
+        // learners can change, which is not urgent.
         self.ticks += 1;
         let moves = self.arguments.board.cluster().borrow().moves().contains_key(&self.arguments.group.shard);
         if moves || self.ticks.is_multiple_of(limits::PUBLISH_TICKS) {
@@ -395,8 +383,8 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Proposes an entry, at once or where sealing is behind a little later: one that came back at once would soon be sent
-    /// again, and take from sealing what it needs.
+    /// Proposes an entry, with a delay if sealing has fallen behind. A delay is better than a refusal, because the client's retries would
+    /// take resources from sealing.
     fn append(&mut self, payload: Bytes, reply: AppendReply) -> Result<(), ActorError> {
         let leads = self.core.as_ref().is_some_and(|core| core.role() == Role::Leader);
         let Some(machine) = self.machine.as_ref().filter(|_| leads && self.ingests()) else {
@@ -419,8 +407,8 @@ impl ReplicaState {
         }
     }
 
-    /// Whether what clients send is in this group. That of the metadata is small and must decide what to do about a full disk
-    /// and full memory.
+    /// Returns true if the group stores client records. The metadata group is exempt from backpressure: it is small, and must keep working
+    /// if disks or memory are full.
     fn ingests(&self) -> bool {
         self.arguments.group.shard != ShardId::METADATA
     }
@@ -484,7 +472,7 @@ impl ReplicaState {
         self.unpersisted.values().sum::<u64>() > limits::UNCOMMITTED_BYTES_MAX
     }
 
-    /// Hands leadership to a node whose replica follows closely; another could not take it, and writes would wait.
+    /// Transfers leadership to the replica on `node` if it is a caught-up voter. Writes would stall during a transfer to any other.
     fn transfer(&mut self, node: NodeId) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
         let caught_up = self.caught_up();
@@ -504,12 +492,12 @@ impl ReplicaState {
     }
 }
 
-/// A group in which nobody has led yet.
+/// Returns true if the group has never had a leader.
 fn is_untouched(core: &Core) -> bool {
     core.last_index() == Index(0) && core.leader().is_none()
 }
 
-/// A replica that needs nobody's vote.
+/// Returns true if `id` is the only voter and can elect itself.
 fn is_sole_voter(members: &Members, id: ReplicaId) -> bool {
     !members.is_joint() && members.voters.iter().eq([&id])
 }

@@ -137,7 +137,8 @@ impl ReplicaState {
                 self.propose_command(ticket, Command::encode_forget(keep))?;
             }
             Effect::CaptureMetadata => {
-                let work = self.loaded_machine().capture_metadata().expect("the entry was one of the metadata group");
+                let work =
+                    self.loaded_machine().capture_metadata().expect("only the metadata group captures its state");
                 self.seals.push_back(SealData::new(Arc::new(work)));
             }
             Effect::Dispatch(stage) => {

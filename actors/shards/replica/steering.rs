@@ -1,7 +1,7 @@
-//! How a leader brings the members of its group to what the cluster wants, one step at a time.
+//! Reconciles a group's Raft membership with the cluster's desired state, one step at a time, on the leader.
 //!
-//! `cluster` says which step is next. Whether it was taken shows in the members. Nothing is remembered, so if a leader falls, the
-//! next one goes on.
+//! The `cluster` module derives the next step from the current membership. No other state is kept, so a new leader can continue where the
+//! old one stopped.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::ReplicaState;
 use crate::supervision::ActorError;
 
 impl ReplicaState {
-    /// Takes the next step, if this replica leads and there is one to take.
+    /// Proposes the next membership change, if this replica is the leader and one is needed.
     pub(super) fn steer(&mut self) -> Result<(), ActorError> {
         let Some(core) = self.core.as_ref().filter(|core| core.role() == Role::Leader) else { return Ok(()) };
         let cluster = self.arguments.board.cluster().borrow().clone();
@@ -28,12 +28,12 @@ impl ReplicaState {
             Step::Replace { add, remove } => Change::Replace { add, remove },
         };
         let ticket = self.ticket();
-        tracing::debug!(shard = %self.arguments.group.shard, ?change, "a change of members is proposed");
+        tracing::debug!(shard = %self.arguments.group.shard, ?change, "proposing a membership change");
         self.advance(Event::Change { ticket, change })
     }
 
-    /// The replicas that follow this leader closely. One that has all there is may still be probed: raft-rs goes over to
-    /// replicating with the next entry, which in a quiet group does not come.
+    /// Returns the followers that are caught up. A follower with all entries counts even in the probe state, because raft-rs leaves that
+    /// state only on the next entry, which a quiet group may never get.
     pub(super) fn caught_up(&self) -> BTreeSet<ReplicaId> {
         let Some(core) = &self.core else { return BTreeSet::new() };
         let close = Index(core.committed().0.saturating_sub(limits::CAUGHT_UP_ENTRIES));
@@ -45,11 +45,11 @@ impl ReplicaState {
         core.peers().iter().filter(|peer| follows(peer)).map(|peer| peer.id).collect()
     }
 
-    /// Lets another voter lead, of those that follow closely the one that is furthest.
+    /// Transfers leadership to the caught-up voter with the highest match index.
     fn hand_over(&mut self, caught_up: &BTreeSet<ReplicaId>) -> Result<(), ActorError> {
         let Some(core) = &self.core else { return Ok(()) };
         let able = |peer: &&PeerStatus| {
-            // The metadata group decides also where disks are full.
+            // The metadata group must keep working on nodes with full disks.
             let metadata = self.arguments.group.shard == ShardId::METADATA;
             let fit = metadata || self.home(peer.id).is_some_and(|node| self.arguments.board.is_peer_fit(node));
             caught_up.contains(&peer.id) && !peer.learner && fit

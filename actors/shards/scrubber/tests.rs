@@ -1,4 +1,4 @@
-//! Scrubbers of two nodes in one process, over a network in memory and in paused time.
+//! Tests of the scrubbers of two nodes in one process, with an in-memory network and paused time.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::shards::copies::fetcher::fetcher_spec;
 use crate::shards::copies::tests::{Node, SHARD, SOURCE, TARGET, pair_of, store, store_as, whole};
 use crate::supervision::Restart;
 
-/// Takes what a replica would be told.
+/// A stub replica that records the messages it receives.
 struct Stand;
 
 impl Actor for Stand {
@@ -51,7 +51,7 @@ fn actors(site: &Site) -> Vec<ChildSpec> {
     vec![stand, scrubber_spec(site, SHARD, &folder), fetcher_spec(site, SHARD, &folder)]
 }
 
-/// Two nodes that both hold every shard, and know it.
+/// Returns two nodes whose cluster state places every shard on both.
 async fn pair() -> (Node, Node) {
     let (source, target) = pair_of(actors).await;
     let member =
@@ -110,7 +110,7 @@ fn cut(node: &Node, path: &str, len: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_round_finds_a_flipped_bit_a_cut_file_and_a_lost_one_and_has_them_replaced() {
+async fn a_round_repairs_a_flipped_bit_a_truncated_file_and_a_missing_file() {
     let (source, target) = pair().await;
     let sizes = [70_000, 600_000, 3 << 20, 5_000];
     store(&source.disk, 40, &sizes);
@@ -129,7 +129,7 @@ async fn a_round_finds_a_flipped_bit_a_cut_file_and_a_lost_one_and_has_them_repl
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_segment_that_the_others_have_merged_is_replaced_by_the_merged_one() {
+async fn a_damaged_segment_is_replaced_by_a_peers_compacted_segment() {
     let (source, target) = pair().await;
     let parts = store(&source.disk, 40, &[1_000, 90_000]);
     let own = store(&target.disk, 40, &[1_000, 90_000, 2_000]);
@@ -152,7 +152,7 @@ async fn a_damaged_segment_that_the_others_have_merged_is_replaced_by_the_merged
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_in_other_bytes_is_named_by_the_snapshot_and_served() {
+async fn a_replacement_with_different_bytes_is_listed_in_the_snapshot_and_served() {
     let (source, target) = pair().await;
     let theirs = store(&source.disk, 40, &[1_000, 90_000]);
     let own = store(&target.disk, 40, &[1_000, 80_000]);
@@ -167,7 +167,7 @@ async fn a_copy_in_other_bytes_is_named_by_the_snapshot_and_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_read_finds_is_looked_at_at_once_and_not_again_and_again() {
+async fn damage_reported_by_reads_is_repaired_immediately_and_once() {
     let (source, target) = pair().await;
     store(&source.disk, 40, &[5_000]);
     let own = store(&target.disk, 40, &[5_000]);
@@ -186,7 +186,7 @@ async fn what_a_read_finds_is_looked_at_at_once_and_not_again_and_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_nobody_has_whole_is_tried_again_until_somebody_does() {
+async fn a_repair_is_retried_until_a_peer_has_an_intact_file() {
     let (source, target) = pair().await;
     let theirs = store(&source.disk, 40, &[5_000]);
     let own = store(&target.disk, 40, &[5_000]);
@@ -197,7 +197,7 @@ async fn a_file_that_nobody_has_whole_is_tried_again_until_somebody_does() {
     assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("is not what was announced"));
     assert!(source.disk.flip_bit(&path_of(&theirs[0]), 900, 3));
     until(&target, REPAIRED, 1).await;
-    assert_eq!(metric(&target, "scrub_damaged_total"), 1, "it is the same damage");
+    assert_eq!(metric(&target, "scrub_damaged_total"), 1, "the same damage is counted once");
     assert_eq!(whole(&target.disk), Some(Index(40)));
 }
 
@@ -217,12 +217,12 @@ async fn a_damaged_snapshot_is_replaced_by_the_same_one_of_a_peer() {
     target.disk.crash();
     assert_eq!(whole(&target.disk), Some(Index(40)));
     let named = snapshot::latest(&target.disk, SHARD).unwrap().newest.unwrap().snapshot.segments;
-    assert_eq!(named, own, "segments that are here in other bytes stay");
+    assert_eq!(named, own, "local segments with different bytes are kept");
     assert_eq!(detail(&target, "shard-2/replica", "serves"), Some("from a repaired snapshot".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_peers_have_another_snapshot_writes_a_new_one() {
+async fn a_leader_writes_a_new_snapshot_if_no_peer_has_the_damaged_one() {
     let (source, target) = pair().await;
     store(&source.disk, 30, &[1_000]);
     store(&target.disk, 40, &[1_000, 8_000]);
@@ -236,7 +236,7 @@ async fn a_leader_whose_peers_have_another_snapshot_writes_a_new_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_cannot_begin_gets_a_newer_snapshot_where_its_own_is_not_to_be_had() {
+async fn a_replica_that_cannot_start_fetches_a_newer_snapshot() {
     let (source, target) = pair().await;
     store(&source.disk, 50, &[1_000, 9_000, 70_000]);
     store(&target.disk, 40, &[1_000, 9_000]);
@@ -248,7 +248,7 @@ async fn a_replica_that_cannot_begin_gets_a_newer_snapshot_where_its_own_is_not_
 }
 
 #[tokio::test(start_paused = true)]
-async fn other_records_at_the_same_offsets_are_told_once() {
+async fn diverging_records_are_reported_once() {
     let (source, target) = pair().await;
     store_as(&source.disk, 40, &[1_000, 9_000], 7);
     store(&target.disk, 40, &[1_000, 9_000, 500]);
@@ -260,7 +260,7 @@ async fn other_records_at_the_same_offsets_are_told_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn files_are_read_through_at_the_node_s_pace_round_after_round() {
+async fn rounds_repeat_and_respect_the_rate_limit() {
     let (_source, target) = pair().await;
     store(&target.disk, 40, &[9 << 20, 9 << 20, 9 << 20]);
     let bytes = target.disk.used_bytes();
