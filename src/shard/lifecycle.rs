@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use crate::class::Class;
 use crate::entry::SegmentMeta;
-use crate::id::{Index, Level, Offset};
+use crate::id::{Index, Offset};
 use crate::{limits, merging, retention};
 
 /// Settings that are fixed while a replica runs.
@@ -62,7 +62,8 @@ pub trait LifecycleContext {
     fn needs_snapshot_transfer(&self) -> bool;
     /// Returns how many idempotency keys to keep, or `None` if they are within their memory limit.
     fn keys_to_keep(&self) -> Option<u64>;
-    fn cluster_version(&self) -> Level;
+    /// Returns true if the cluster version allows the command that evicts idempotency keys.
+    fn supports_key_eviction(&self) -> bool;
 }
 
 /// A replica's role and how much it has applied and sealed. The record fields are zero for the metadata group.
@@ -486,7 +487,7 @@ fn key_eviction(tick: u64, context: &dyn LifecycleContext) -> Option<Effect> {
     if !tick.is_multiple_of(limits::RETENTION_TICKS) || leader_progress(context).is_none() {
         return None;
     }
-    let keep = context.keys_to_keep().filter(|_| context.cluster_version() >= Level::PARTS)?;
+    let keep = context.keys_to_keep().filter(|_| context.supports_key_eviction())?;
     Some(Effect::ProposeKeyEviction { keep })
 }
 

@@ -93,8 +93,8 @@ impl LifecycleContext for ReplicaContext<'_> {
         budget.keys_to_keep(board.heads(budget).replicas, keys, memory)
     }
 
-    fn cluster_version(&self) -> Level {
-        self.arguments.board.level()
+    fn supports_key_eviction(&self) -> bool {
+        self.arguments.board.level() >= Level::PARTS
     }
 }
 

@@ -23,7 +23,7 @@ struct FakeContext {
     memory_pressure: bool,
     transfer: bool,
     keys_to_keep: Option<u64>,
-    version: Level,
+    key_eviction: bool,
 }
 
 impl LifecycleContext for FakeContext {
@@ -54,8 +54,8 @@ impl LifecycleContext for FakeContext {
     fn keys_to_keep(&self) -> Option<u64> {
         self.keys_to_keep
     }
-    fn cluster_version(&self) -> Level {
-        self.version
+    fn supports_key_eviction(&self) -> bool {
+        self.key_eviction
     }
 }
 
@@ -93,7 +93,7 @@ impl Fixture {
             memory_pressure: false,
             transfer: false,
             keys_to_keep: None,
-            version: Level::PARTS,
+            key_eviction: true,
         };
         Self { lifecycle: Lifecycle::new(options), context }
     }
@@ -433,7 +433,7 @@ fn keys_are_evicted_only_if_the_cluster_version_allows_it() {
     fixture.context.keys_to_keep = Some(8);
     assert_eq!(fixture.step(Event::KeyCheck { tick: 1 }), []);
     assert_eq!(fixture.step(Event::KeyCheck { tick: 0 }), [Effect::ProposeKeyEviction { keep: 8 }]);
-    fixture.context.version = Level(Level::PARTS.0 - 1);
+    fixture.context.key_eviction = false;
     assert_eq!(fixture.step(Event::KeyCheck { tick: 0 }), []);
 }
 
