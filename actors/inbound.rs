@@ -138,7 +138,7 @@ impl Inbound for Reception {
     }
 
     fn doubted(&self, peer: NodeId) {
-        let shards = self.site.board.shards().count();
+        let shards = self.site.board.shards();
         for replica in shards.groups().filter_map(|shard| shards.replica(shard)) {
             // A replica that is not running has no leader to suspect.
             let _ = replica.cast(ReplicaMessage::Doubted(peer));

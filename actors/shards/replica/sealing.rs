@@ -93,8 +93,8 @@ impl LifecycleContext for ReplicaContext<'_> {
         budget.keys_to_keep(board.shards().heads(budget).replicas, keys, memory)
     }
 
-    fn cluster_version(&self) -> Level {
-        self.arguments.board.cluster().version()
+    fn supports_key_eviction(&self) -> bool {
+        self.arguments.board.cluster().version() >= Level::PARTS
     }
 }
 
@@ -137,7 +137,8 @@ impl ReplicaState {
                 self.propose_command(ticket, Command::encode_forget(keep))?;
             }
             Effect::CaptureMetadata => {
-                let work = self.loaded_machine().capture_metadata().expect("the entry was one of the metadata group");
+                let work =
+                    self.loaded_machine().capture_metadata().expect("only the metadata group captures its state");
                 self.seals.push_back(SealData::new(Arc::new(work)));
             }
             Effect::Dispatch(stage) => {
