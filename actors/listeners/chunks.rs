@@ -7,7 +7,6 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use bytes::Bytes;
 use millpond::limits;
 use millpond::protocol::{Chunk, Outline};

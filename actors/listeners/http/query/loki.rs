@@ -57,7 +57,7 @@ async fn query(gate: QueryGate, request: Request) -> Response {
 }
 
 async fn labels(gate: QueryGate, request: Request) -> Response {
-    answer(&gate, "labels", request, |asked| streams(asked, StreamsWant::AllowedHosts, &["query"])).await
+    answer(&gate, "labels", request, |asked| streams(asked, StreamsWant::Names, &["query"])).await
 }
 
 async fn values(gate: QueryGate, request: Request) -> Response {
