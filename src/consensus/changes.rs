@@ -1,9 +1,8 @@
-//! Changes of who belongs to a group, as plain calculation, and how raft-rs is told of them. It does not know logs,
-//! leaders or when a change may be made: the replica does.
+//! Computes membership changes and converts them for raft-rs. These are pure functions; the replica decides when a change is allowed.
 //!
-//! An entry of the kind `JointConfiguration` carries the members that hold from it on, in full. So a replica that
-//! knows nobody learns from the first such entry who there is, and nothing that comes from a peer or the disk is parsed
-//! as protobuf. One entry has no payload: raft-rs makes it by itself to leave a joint configuration.
+//! A `JointConfiguration` entry contains the complete new membership. A replica that knows no members therefore learns them from the first
+//! such entry, and no data from a peer or from disk is parsed as protobuf. The exception is an entry with an empty payload, which raft-rs
+//! creates to leave a joint configuration.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +13,7 @@ use crate::entry::{Entry, EntryKind, Members};
 use crate::id::{Index, ReplicaId};
 use crate::limits;
 
-/// The members after a change that the leader of a group is asked to make. What changes more than one replica is joint:
-/// both sets of voters must agree.
+/// Returns the membership after `change`. A change that affects more than one replica uses joint consensus.
 pub(super) fn target(members: &Members, leader: ReplicaId, change: Change) -> Result<Members, Refusal> {
     let mut next = members.clone();
     match change {
@@ -68,25 +66,22 @@ fn replace(
     if next.voters.is_empty() { Err(Refusal::NoVoters) } else { Ok(()) }
 }
 
-/// Whether an entry is one that a leader of this version may have proposed.
-///
-/// # Errors
-/// What is wrong with it.
+/// Checks that a leader running this version could have proposed the entry.
 pub(super) fn check(entry: &Entry) -> Result<(), &'static str> {
     match entry.kind {
         EntryKind::Normal => Ok(()),
-        EntryKind::Configuration => Err("an entry changes the configuration in a way that is never used"),
+        EntryKind::Configuration => Err("an entry has an unsupported configuration change type"),
         EntryKind::JointConfiguration if entry.payload.is_empty() => Ok(()),
         EntryKind::JointConfiguration => match Members::decode(&entry.payload) {
             Ok(members) if members.is_empty() => Err("an entry leaves the group without members"),
             Ok(_) => Ok(()),
-            Err(_) => Err("an entry changes the configuration to what is none"),
+            Err(_) => Err("an entry contains an invalid membership"),
         },
     }
 }
 
-/// raft-rs's own view of a configuration, made from nothing: it builds up voter by voter, and joins two only when one is
-/// complete. Nothing is known of how far anybody is.
+/// Builds a raft-rs progress tracker for `members` from scratch, with no replication progress. raft-rs requires adding voters one at a
+/// time, and can enter a joint configuration only from a complete one.
 pub(super) fn tracker(members: &Members, inflight_max: usize, next: Index) -> raft::ProgressTracker {
     let mut tracker = raft::ProgressTracker::new(inflight_max);
     let first = if members.is_joint() { &members.outgoing } else { &members.voters };
@@ -103,7 +98,7 @@ pub(super) fn tracker(members: &Members, inflight_max: usize, next: Index) -> ra
             Some(auto_leave) => changer.enter_joint(auto_leave, step.get_changes()),
             None => changer.simple(step.get_changes()),
         };
-        let (conf, changes) = outcome.expect("members that were checked can be built up");
+        let (conf, changes) = outcome.expect("raft-rs accepts every validated membership");
         tracker.apply_conf(conf, changes, next.0);
     }
     tracker
@@ -130,7 +125,7 @@ fn change(transition: eraftpb::ConfChangeTransition, changes: Vec<eraftpb::ConfC
     change
 }
 
-/// The difference of two configurations, as raft-rs wants to be told.
+/// Returns the difference between two memberships as a raft-rs configuration change.
 pub(super) fn step(from: &Members, to: &Members) -> eraftpb::ConfChangeV2 {
     let learners: BTreeSet<ReplicaId> = to.learners.union(&to.learners_next).copied().collect();
     let known: BTreeSet<ReplicaId> = from.voters.union(&from.learners).copied().collect();
@@ -189,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn one_voter_changes_at_once_and_two_jointly() {
+    fn one_voter_changes_directly_and_two_use_joint_consensus() {
         assert_eq!(swap(Some(4), None), Ok(Members::of(ids(&[1, 2, 3, 4]), [])));
         assert_eq!(swap(None, Some(3)), Ok(Members::of(ids(&[1, 2]), ids(&[4]))));
         let joint = Members { outgoing: ids(&[1, 2, 3]), auto_leave: true, ..Members::of(ids(&[1, 2, 4]), []) };
@@ -197,13 +192,13 @@ mod tests {
     }
 
     #[test]
-    fn learners_come_and_go() {
+    fn learners_can_be_added_and_removed() {
         assert_eq!(change(Change::AddLearner(ReplicaId(5))), Ok(Members::of(ids(&[1, 2, 3]), ids(&[4, 5]))));
         assert_eq!(change(Change::RemoveLearner(ReplicaId(4))), Ok(Members::of(ids(&[1, 2, 3]), [])));
     }
 
     #[test]
-    fn what_is_so_already_is_nothing_to_do() {
+    fn a_change_that_is_already_in_effect_is_rejected() {
         assert_eq!(change(Change::AddLearner(ReplicaId(2))), Err(Refusal::Nothing));
         assert_eq!(change(Change::AddLearner(ReplicaId(4))), Err(Refusal::Nothing));
         assert_eq!(change(Change::RemoveLearner(ReplicaId(9))), Err(Refusal::Nothing));
@@ -212,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_changes_are_rejected() {
         assert_eq!(change(Change::AddLearner(ReplicaId(0))), Err(Refusal::Unfit { id: ReplicaId(0) }));
         assert_eq!(change(Change::RemoveLearner(ReplicaId(2))), Err(Refusal::Unfit { id: ReplicaId(2) }));
         assert_eq!(swap(Some(9), Some(3)), Err(Refusal::Unfit { id: ReplicaId(9) }));
@@ -224,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_arrives_at_the_members_it_is_told() {
+    fn the_progress_tracker_matches_the_requested_membership() {
         let joint = Members {
             outgoing: ids(&[1, 2, 3]),
             learners_next: ids(&[3]),

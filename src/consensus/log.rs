@@ -1,6 +1,5 @@
-//! The log as raft-rs reads it: entries in memory above `evicted`, terms of all entries above `trimmed` as runs.
-//! Older entries are asked for and answered later; only appends to followers may wait so. It does not know how
-//! entries get to a disk or back.
+//! The Raft log storage for raft-rs. Entries above `evicted` are in memory, and the terms of all entries above `trimmed` are run-length
+//! encoded. Evicted entries are fetched asynchronously, which only appends to followers can wait for. This module does no disk I/O.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -13,17 +12,17 @@ use crate::entry::{Entry, Position};
 use crate::id::{Index, Term};
 use crate::limits;
 
-/// What an entry costs besides its payload, as raft-rs counts the bytes of a message.
+/// The per-entry overhead, in addition to the payload, that raft-rs counts towards the size of a message.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
 
-/// A run of entries of one term; it ends where the next begins.
+/// A run of entries with the same term. It ends where the next run starts.
 #[derive(Clone, Copy, Debug)]
 struct Run {
     first: u64,
     term: u64,
 }
 
-/// A wish of raft-rs for entries that are only on the disk.
+/// A request from raft-rs for evicted entries.
 pub(super) struct FetchAsk {
     pub(super) from: Index,
     pub(super) through: Index,
@@ -31,18 +30,18 @@ pub(super) struct FetchAsk {
     pub(super) context: GetEntriesContext,
 }
 
-/// What raft-rs asked for while it could only read. Drained after each step.
+/// Fetch requests that raft-rs made through a shared reference. Drained after each step.
 #[derive(Default)]
 struct Asks {
     fetches: Vec<FetchAsk>,
-    /// First indexes of fetches that are under way.
+    /// The first index of each fetch in progress.
     under_way: BTreeSet<u64>,
 }
 
 pub(super) struct Log {
     state: RaftState,
     trimmed: Position,
-    /// What followers are offered that need more than is left: at least `trimmed`. No entry, no snapshot.
+    /// The snapshot offered to followers that need trimmed entries. At least `trimmed`; index 0 means that there is none.
     snapshot: (Position, eraftpb::ConfState),
     /// At least `trimmed.index`.
     evicted: u64,
@@ -51,13 +50,13 @@ pub(super) struct Log {
     /// Contiguous from `evicted + 1`.
     entries: VecDeque<eraftpb::Entry>,
     bytes: usize,
-    /// Entries read back, only while raft-rs is told of them.
+    /// Entries read from disk, held only while they are passed to raft-rs.
     fetched: Vec<eraftpb::Entry>,
     asks: RefCell<Asks>,
 }
 
 impl Log {
-    /// `entries` follow on `trimmed`; the caller has checked it.
+    /// The caller must have checked that `entries` directly follow `trimmed`.
     pub(super) fn new(state: RaftState, trimmed: Position, entries: Vec<Entry>) -> Self {
         let mut log = Self {
             state,
@@ -82,7 +81,7 @@ impl Log {
         Index(self.evicted)
     }
 
-    /// Payload bytes in memory.
+    /// Returns the payload bytes in memory.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -99,13 +98,13 @@ impl Log {
         Some(Term(self.runs[run].term))
     }
 
-    /// Appends, after cutting what the entries replace. Says where it cut.
+    /// Appends entries, first truncating any that they replace. Returns the first truncated index, if any.
     pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) -> Option<Index> {
         let first = entries.first()?.index;
-        assert!(first > self.evicted && first <= self.last() + 1, "entries at {first} leave a gap or replace applied");
+        assert!(first > self.evicted && first <= self.last() + 1, "entries starting at {first} leave a gap or overwrite applied entries");
         let cut = first <= self.last();
         while self.last() >= first {
-            let gone = self.entries.pop_back().expect("entries above evicted are in memory");
+            let gone = self.entries.pop_back().expect("entries above the evicted index are in memory");
             self.bytes -= gone.data.len();
         }
         while self.runs.back().is_some_and(|run| run.first >= first) {
@@ -123,14 +122,14 @@ impl Log {
 
     pub(super) fn evict(&mut self, through: Index) {
         while self.evicted < through.0 {
-            let gone = self.entries.pop_front().expect("what is applied is in the log");
+            let gone = self.entries.pop_front().expect("applied entries are in the Raft log");
             self.bytes -= gone.data.len();
             self.evicted += 1;
         }
     }
 
     pub(super) fn trim(&mut self, through: Index) {
-        let term = self.term_at(through).expect("what is applied is in the log");
+        let term = self.term_at(through).expect("applied entries are in the Raft log");
         self.evict(through);
         while self.runs.get(1).is_some_and(|run| run.first <= through.0) {
             self.runs.pop_front();
@@ -139,7 +138,7 @@ impl Log {
         self.trimmed = Position { index: through, term };
     }
 
-    /// A snapshot is durable: position and configuration of the newest one.
+    /// Records the position and membership of the newest durable snapshot.
     pub(super) fn announce(&mut self, position: Position, conf: eraftpb::ConfState) {
         self.snapshot = (position, conf);
     }
@@ -152,17 +151,17 @@ impl Log {
         std::mem::take(&mut self.asks.get_mut().fetches)
     }
 
-    /// The fetch from this index is over, or given up.
+    /// Marks the fetch that starts at `from` as finished or abandoned.
     pub(super) fn fetch_ended(&mut self, from: Index) {
         self.asks.get_mut().under_way.remove(&from.0);
     }
 
-    /// Lends entries that were read back, until the next call.
+    /// Makes fetched entries available to raft-rs until the next call.
     pub(super) fn lend(&mut self, entries: Vec<Entry>) {
         self.fetched = entries.into_iter().map(entry_to_raft).collect();
     }
 
-    /// The part of `fetched` from `low` on, if it is there.
+    /// Returns the fetched entries from `low` on, if any.
     fn lent(&self, low: u64) -> Option<&[eraftpb::Entry]> {
         let first = self.fetched.first()?.index;
         let skip = usize::try_from(low.checked_sub(first)?).ok()?;
@@ -178,7 +177,7 @@ impl Log {
     }
 }
 
-/// As many entries as fit, at least one.
+/// Returns as many entries as fit within the limits, but at least one.
 fn limited<'a>(
     entries: impl Iterator<Item = &'a eraftpb::Entry>,
     bytes_max: u64,
@@ -208,9 +207,9 @@ impl raft::Storage for Log {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        assert!(low <= high && high <= self.last() + 1, "raft reads [{low}, {high}) of a log through {}", self.last());
+        assert!(low <= high && high <= self.last() + 1, "raft-rs requested entries [{low}, {high}), but the Raft log ends at {}", self.last());
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
-        // raft-rs adds what it has not handed over yet, at most one entry, to what an append reads here.
+        // Leave space for the one unstable entry that raft-rs may add to an append.
         let count_max = if context.can_async() { limits::APPEND_ENTRIES_MAX - 1 } else { usize::MAX };
         if low <= self.trimmed.index.0 {
             return Err(StorageError::Compacted.into());
@@ -223,7 +222,7 @@ impl raft::Storage for Log {
             let wanted = lent.iter().take_while(|entry| entry.index < high);
             return Ok(limited(wanted, bytes_max, count_max));
         }
-        assert!(context.can_async(), "raft reads {low}, which is applied, and cannot wait");
+        assert!(context.can_async(), "raft-rs requested evicted entry {low} synchronously");
         self.ask(low, high, bytes_max, context);
         Err(StorageError::LogTemporarilyUnavailable.into())
     }
@@ -231,7 +230,7 @@ impl raft::Storage for Log {
     fn term(&self, index: u64) -> raft::Result<u64> {
         match self.term_at(Index(index)) {
             Some(_) if mutant!(TermAtTrim) && index == self.trimmed.index.0 && index > 0 => {
-                Ok(self.runs.back().expect("there is a run").term)
+                Ok(self.runs.back().expect("the list of term runs is never empty").term)
             }
             Some(term) => Ok(term.0),
             None if index < self.trimmed.index.0 => Err(StorageError::Compacted.into()),
@@ -247,7 +246,7 @@ impl raft::Storage for Log {
         Ok(self.last())
     }
 
-    /// The offer of the newest snapshot, which holds nothing but its position and its members.
+    /// Returns the offer of the newest snapshot, which contains only its position and membership.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<eraftpb::Snapshot> {
         let (position, conf) = &self.snapshot;
         if position.index == Index(0) {

@@ -1,16 +1,16 @@
-//! What replicas say to each other, and its bytes. Nothing from the network is parsed as protobuf; this struct
-//! carries the fields that are used and no more. It does not know which values are safe: the guard does.
+//! Raft messages and their wire format. No network data is parsed as protobuf, and the format has only the fields in use. The `guard`
+//! module validates the values.
 //!
-//! One message, all integers little-endian:
+//! Message layout, with all integers little-endian:
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
 //! | 1 | version, 1 |
-//! | 4 | length H of the header |
+//! | 4 | header length H |
 //! | H | header: MessagePack array `[kind, to, from, term, log_term, index, commit, commit_term, reject, reject_hint, context, [[term, kind, length] per entry]]` |
-//! | rest | the payloads of the entries, one after the other |
+//! | rest | the concatenated entry payloads |
 //!
-//! The indexes of entries are not sent: they follow on `index`. Decoded payloads are slices of the input.
+//! Entry indexes are not sent, because they follow `index` consecutively. Decoded payloads are slices of the input.
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -25,29 +25,23 @@ use crate::limits;
 const VERSION: u8 = 1;
 const PREFIX_BYTES: usize = 5;
 
-/// What a message says.
+/// The type of a Raft message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MessageKind {
-    /// A leader's entries, or its probe when there are none.
+    /// A leader's entries, or a probe if there are none.
     Append = 1,
-    /// The answer to it.
     AppendResponse = 2,
-    /// A candidate asks for a vote.
     RequestVote = 3,
-    /// The answer to it.
     RequestVoteResponse = 4,
-    /// A leader lives; it may carry a read round.
+    /// A leader's heartbeat, which may carry the context of a read round.
     Heartbeat = 5,
-    /// The answer to it.
     HeartbeatResponse = 6,
-    /// A leader tells its successor to stand at once.
+    /// Tells the target of a leadership transfer to campaign immediately.
     TimeoutNow = 7,
-    /// Would you vote for me?
     RequestPreVote = 8,
-    /// The answer to it.
     RequestPreVoteResponse = 9,
-    /// A leader offers the position of a snapshot; the snapshot itself goes other ways.
+    /// A leader's offer of a snapshot position. The snapshot data is transferred separately.
     Snapshot = 10,
 }
 
@@ -84,44 +78,41 @@ impl MessageKind {
         }
     }
 
-    /// Bytes that its context may have.
+    /// Returns the maximum size of the `context` field.
     fn context_bytes_max(self) -> usize {
         if self == Self::Snapshot { limits::MEMBERS_BYTES_MAX } else { limits::MESSAGE_CONTEXT_BYTES_MAX }
     }
 
-    /// `None` for what a replica never sends: local messages, forwarded proposals and reads.
+    /// Returns `None` for types that are never sent: local messages, and forwarded proposals and reads.
     fn from_raft(kind: eraftpb::MessageType) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.to_raft() == kind)
     }
 }
 
-/// One message between two replicas of a group. Which fields mean something depends on the kind.
+/// A message between two replicas of a group. Which fields are used depends on the kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// What it says.
     pub kind: MessageKind,
-    /// For whom.
     pub to: ReplicaId,
-    /// By whom.
     pub from: ReplicaId,
-    /// The sender's term, or the one it would stand for.
+    /// The sender's term, or the term it would campaign in for a pre-vote.
     pub term: Term,
     /// The term of the entry at `index`, or at `reject_hint` in a rejection.
     pub log_term: Term,
-    /// The entry before `entries`; the last entry of a candidate; what was matched or rejected; the last entry of a
-    /// snapshot.
+    /// Depending on the kind: the entry before `entries`, a candidate's last entry, the matched or rejected index, or a snapshot's last
+    /// entry.
     pub index: Index,
-    /// What the sender knows to be committed, as far as the receiver may use it.
+    /// The sender's commit index, capped to what the receiver may use.
     pub commit: Index,
-    /// The term of the entry at `commit`, in votes.
+    /// The term of the entry at `commit`, in vote messages.
     pub commit_term: Term,
-    /// Whether the answer is no.
+    /// Whether the response is a rejection.
     pub reject: bool,
-    /// Where a rejecting follower's log may agree.
+    /// The index at which a rejecting follower's log may match the leader's.
     pub reject_hint: Index,
-    /// The name of a read round, the mark of a transfer, or the encoded members as of a snapshot.
+    /// The id of a read round, the leadership transfer marker, or the encoded membership of a snapshot.
     pub context: Bytes,
-    /// Entries that follow on `index`.
+    /// The entries that follow `index`.
     pub entries: Vec<Entry>,
 }
 
@@ -143,17 +134,16 @@ struct Header<'a> {
 }
 
 impl Message {
-    /// Whether it must not wait behind payloads: everything but an append with entries.
+    /// Returns whether the message should be sent ahead of bulk data. True for all but appends with entries.
     pub fn is_control(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Bytes of the payloads it carries.
     pub fn payload_bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.payload.len()).sum()
     }
 
-    /// Its bytes, as the head of this file describes them.
+    /// Encodes the message in the format described in the module docs.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.payload_bytes() + 256);
         bytes.push(VERSION);
@@ -167,15 +157,15 @@ impl Message {
         bytes
     }
 
-    /// Reads a message. Payloads are slices of `input`, which stays alive as long as they do.
+    /// Decodes a message. The payloads are slices of `input` and keep it alive.
     ///
     /// # Errors
-    /// `Undecodable` for bytes that `encode` does not make, or more of them than the limits allow.
+    /// Returns `Undecodable` if the input is malformed or exceeds the limits.
     pub fn decode(input: &Bytes) -> Result<Self, ConsensusError> {
         let (header, mut payloads) = unframe(input)?;
         let message = Self::from_header(input.len(), &parse(input.len(), &header)?, &mut payloads)?;
         if !payloads.is_empty() {
-            return Err(undecodable(input.len(), "bytes after the last payload"));
+            return Err(undecodable(input.len(), "trailing bytes after the last payload"));
         }
         Ok(message)
     }
@@ -203,7 +193,7 @@ impl Message {
 
     fn from_header(input: usize, header: &Header<'_>, payloads: &mut Bytes) -> Result<Self, ConsensusError> {
         let refuse = |what| Err(undecodable(input, what));
-        let Some(kind) = MessageKind::from_code(header.kind) else { return refuse("unknown kind of message") };
+        let Some(kind) = MessageKind::from_code(header.kind) else { return refuse("unknown message kind") };
         if header.context.len() > kind.context_bytes_max() {
             return refuse("the context is too long");
         }
@@ -214,10 +204,10 @@ impl Message {
         let mut index = header.index.0;
         for (term, kind, length) in &header.entries {
             let Some(next) = index.checked_add(1) else { return refuse("the index overflows") };
-            let Some(kind) = entry_kind_from_code(*kind) else { return refuse("unknown kind of entry") };
+            let Some(kind) = entry_kind_from_code(*kind) else { return refuse("unknown entry kind") };
             let length = *length as usize;
             if length > payloads.len() {
-                return refuse("payloads are cut short");
+                return refuse("the payloads are truncated");
             }
             index = next;
             entries.push(Entry { index: Index(index), term: *term, kind, payload: payloads.split_to(length) });
@@ -281,10 +271,10 @@ impl Message {
 
 fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), ConsensusError> {
     if input.len() > limits::MESSAGE_BYTES_MAX {
-        return Err(undecodable(input.len(), "too many bytes"));
+        return Err(undecodable(input.len(), "the message is too large"));
     }
     let Some((prefix, rest)) = input.split_first_chunk::<PREFIX_BYTES>() else {
-        return Err(undecodable(input.len(), "cut short"));
+        return Err(undecodable(input.len(), "the message is truncated"));
     };
     let [version, length @ ..] = prefix;
     if *version != VERSION {
@@ -292,7 +282,7 @@ fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), ConsensusError> {
     }
     let length = u32::from_le_bytes(*length) as usize;
     if length > rest.len() {
-        return Err(undecodable(input.len(), "the header is cut short"));
+        return Err(undecodable(input.len(), "the header is truncated"));
     }
     Ok((input.slice(PREFIX_BYTES..PREFIX_BYTES + length), input.slice(PREFIX_BYTES + length..)))
 }
@@ -300,7 +290,7 @@ fn unframe(input: &Bytes) -> Result<(Bytes, Bytes), ConsensusError> {
 fn parse(input: usize, header: &[u8]) -> Result<Header<'_>, ConsensusError> {
     rmp_serde::from_slice(header).map_err(|source| ConsensusError::Undecodable {
         bytes: input,
-        what: "the header is no header",
+        what: "the header is malformed",
         source: Some(source),
     })
 }
@@ -385,7 +375,7 @@ pub(super) mod tests {
         )
     }
 
-    /// Members of a few replicas, some of which cannot be.
+    /// Generates small memberships, some of them invalid.
     fn any_members() -> impl Strategy<Value = Members> {
         let ids = || proptest::collection::btree_set((1..5u64).prop_map(ReplicaId), 0..4);
         (ids(), ids(), ids(), any::<bool>(), any::<bool>()).prop_map(
@@ -405,7 +395,7 @@ pub(super) mod tests {
         #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_message_comes_back_as_it_was(message in any_message()) {
+        fn a_message_round_trips(message in any_message()) {
             prop_assert_eq!(Message::decode(&message.encode().into()).unwrap(), message);
         }
 
@@ -421,7 +411,7 @@ pub(super) mod tests {
         }
 
         #[test]
-        fn a_damaged_message_never_panics(message in any_message(), at: prop::sample::Index, bit in 0..8u8, cut: bool) {
+        fn a_corrupt_message_never_causes_a_panic(message in any_message(), at: prop::sample::Index, bit in 0..8u8, cut: bool) {
             let mut bytes = message.encode();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;

@@ -1,21 +1,20 @@
-//! Agreement on one order of entries in a group of replicas: events in, effects out.
+//! Raft consensus for one group of replicas, as a deterministic state machine without I/O.
 //!
-//! This is the one place that knows raft-rs. [`Replica::step`] takes one [`Event`] and appends the [`Effect`]s that
-//! the caller must carry out, in their order; an effect never steps the replica, its outcome comes back as an event.
-//! Time is counted in ticks, election timeouts come from a seed, so the same events give the same effects.
+//! This is the only module that uses raft-rs. [`Replica::step`] takes one [`Event`] and appends the [`Effect`]s that the caller must
+//! execute in order. An effect never steps the replica directly; its result comes back as an event. Time is counted in ticks and election
+//! timeouts derive from a seed, so the same events always produce the same effects.
 //!
-//! What it does not know: how entries reach a disk (`storage` does, it is told [`Effect::Persist`] and answers
-//! [`Event::Persisted`]), what a payload means, and which node a replica lives on.
+//! The module does not write to disk (`storage` handles [`Effect::Persist`] and responds with [`Event::Persisted`]), interpret payloads, or
+//! know which node a replica is on.
 //!
-//! Who belongs to a group is decided by its own log: a change ([`Event::Change`]) is an entry like any other and holds
-//! once it is committed and given out, on every replica at the same index ([`Effect::Members`]). A replica starts with
-//! the members as of its snapshot, finds the later ones in its log, and may start with none: then it follows and learns
-//! them. A leader whose log was trimmed offers the position of its snapshot to a follower that needs more
-//! ([`Effect::Offered`]); how the snapshot itself gets there is the callers' affair, and a replica is created anew from
-//! it. Nothing in here ever reads one.
+//! A group's membership is stored in its own Raft log. A change ([`Event::Change`]) is an ordinary entry that takes effect once it is
+//! committed and emitted, at the same index on every replica ([`Effect::Members`]). A replica starts with the membership of its snapshot
+//! and finds later changes in its log. It may also start with an empty membership, in which case it follows a leader and learns it. If a
+//! follower needs trimmed entries, the leader offers it the position of its snapshot ([`Effect::Offered`]). The caller transfers the
+//! snapshot and creates a new replica from it; this module never reads snapshots.
 //!
-//! Watermarks, always: `trimmed <= evicted <= applied <= committed <= last`, and `applied <= persisted <= last`.
-//! Entries through `trimmed` are gone; those through `evicted` are only on the disk; the rest is in memory.
+//! Invariants: `trimmed <= evicted <= applied <= committed <= last`, and `applied <= persisted <= last`. Entries through `trimmed` are
+//! deleted, those through `evicted` are only on disk, and the rest are in memory.
 
 mod changes;
 #[cfg(test)]
@@ -40,336 +39,288 @@ use crate::id::{Index, ReplicaId, ShardId, Term};
 pub use message::{Message, MessageKind};
 pub use replica::{Knobs, PeerState, PeerStatus, Replica, ReplicaOptions, ReplicaStatus, hard_state_behind};
 
-/// What happened, from the caller's side.
+/// An input to a replica.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// One tick of the logical clock has passed.
     Tick,
-    /// A message of another replica of the group arrived.
+    /// A message arrived from another replica of the group.
     Receive(Message),
-    /// Somebody wants a payload in the log. Answered by exactly one of a committed entry that carries the ticket,
-    /// [`Effect::Refused`] and [`Effect::Abandoned`].
+    /// Proposes a payload. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or [`Effect::Abandoned`].
     Propose {
-        /// The caller's name for the proposal, unique among those waiting.
+        /// A caller-chosen id, unique among pending proposals.
         ticket: u64,
-        /// The bytes; at least one, at most `ENTRY_BYTES_MAX`.
+        /// Between 1 and `ENTRY_BYTES_MAX` bytes.
         payload: Bytes,
     },
-    /// Somebody wants another replica in the group, or one less. Answered by exactly one of a committed entry that
-    /// carries the ticket, [`Effect::Refused`] and [`Effect::Abandoned`].
+    /// Proposes a membership change. Results in exactly one of: a committed entry with the ticket, [`Effect::Refused`] or
+    /// [`Effect::Abandoned`].
     Change {
-        /// The caller's name for the proposal, unique among those waiting.
+        /// A caller-chosen id, unique among pending proposals.
         ticket: u64,
-        /// What shall change.
         change: Change,
     },
-    /// The [`Effect::Persist`] of this number is durable. They come back in the order in which they were given out;
-    /// another order is a programmer error.
+    /// The [`Effect::Persist`] with this number is durable. Completions must arrive in the order of their effects.
     Persisted {
-        /// The effect's number.
         number: u64,
     },
-    /// The state machine holds everything through this index.
+    /// The state machine has applied all entries through this index.
     Applied {
-        /// An index given out by [`Effect::Apply`], not lower than before.
+        /// An index emitted by [`Effect::Apply`]. Must not decrease.
         through: Index,
     },
-    /// Somebody wants to read what is acknowledged by now. Answered by exactly one of [`Effect::ReadReady`] and
-    /// [`Effect::ReadLost`].
+    /// Requests a linearizable read. Results in exactly one of [`Effect::ReadReady`] or [`Effect::ReadLost`].
     Read {
-        /// The caller's name for the read, unique among those waiting.
+        /// A caller-chosen id, unique among pending reads.
         ticket: u64,
     },
-    /// Hand leadership to another voter; ignored unless this replica leads, and while a change of members is under way.
+    /// Transfers leadership to another voter. Ignored if this replica is not the leader or a membership change is in progress.
     Transfer {
-        /// Who shall lead.
         to: ReplicaId,
     },
-    /// Stand for election now instead of after a timeout; ignored unless this replica votes.
+    /// Starts an election without waiting for the timeout. Ignored unless this replica is a voter.
     Campaign,
-    /// A snapshot through this index is durable here, with the members as of it. It is what followers are offered.
+    /// A local snapshot through this index, including its membership, is durable and can be offered to followers.
     SnapshotWritten {
-        /// At most the applied index; an older one than before changes nothing.
+        /// At most the applied index. An index below the previous snapshot is ignored.
         through: Index,
     },
-    /// The log may forget everything up to this index.
+    /// Allows the Raft log to discard all entries through this index.
     Trim {
         /// At most the index of the newest snapshot.
         through: Index,
     },
-    /// Entries through this index need not stay in memory, the disk still has them.
+    /// Allows entries through this index to be dropped from memory. They remain on disk.
     Evict {
         /// At most the applied index.
         through: Index,
     },
-    /// The answer to [`Effect::Fetch`].
+    /// The result of an [`Effect::Fetch`].
     Fetched {
-        /// The effect's number.
+        /// The number of the fetch.
         number: u64,
-        /// Entries from its `from` on, contiguous; empty if they could not be read.
+        /// Contiguous entries starting at the fetch's `from`, or empty if they could not be read.
         entries: Vec<Entry>,
     },
-    /// A message to this peer was certainly lost, or its link is down.
+    /// A message to this peer is known to be lost, or its link is down.
     Unreachable {
-        /// The peer.
         peer: ReplicaId,
     },
 }
 
-/// What the caller must do.
+/// An action that the caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Write to the log, in this order: hard state, truncation, entries. Then answer [`Event::Persisted`].
+    /// Write the hard state, the truncation and the entries to the WAL, in that order. Then send [`Event::Persisted`].
     Persist {
-        /// Rises by at least one each time.
+        /// Strictly increasing.
         number: u64,
-        /// Forget every entry from this index on, before the new ones.
+        /// Discard all entries from this index on before appending the new ones.
         truncate_from: Option<Index>,
         /// Contiguous; may be empty.
         entries: Vec<Entry>,
         /// The hard state, if it changed.
         hard_state: Option<HardState>,
     },
-    /// Send a message. It may be lost, repeated or reordered.
+    /// Send a message. It may be lost, duplicated or reordered.
     Send {
-        /// The replica it is for.
         to: ReplicaId,
-        /// The message.
         message: Message,
     },
-    /// Apply these entries, which follow on those given before. Then say [`Event::Applied`].
+    /// Apply these entries, which directly follow the previous ones. Then send [`Event::Applied`].
     Apply {
         /// Contiguous, never empty.
         entries: Vec<Committed>,
     },
-    /// From this entry on these are the members. It comes before the [`Effect::Apply`] that begins with the entry: a
-    /// snapshot as of an earlier one has the members as they were before.
+    /// The membership changes at `index`. This effect precedes the [`Effect::Apply`] that starts with that entry, so a snapshot at an
+    /// earlier index has the previous membership.
     Members {
-        /// Who they are.
         members: Members,
-        /// The entry that made them so.
+        /// The index of the membership change entry.
         index: Index,
     },
-    /// The leader cannot help this replica by entries any more: fetch a snapshot at least this new, and create the
-    /// replica anew from it ([`Replica::install_hard_state`]). Said once for each leader and position; who fails to
-    /// fetch tries again by himself. Until then the replica goes on as it is.
+    /// The leader has trimmed entries that this replica needs. Fetch a snapshot at least this new, and recreate the replica from it
+    /// ([`Replica::install_hard_state`]). Emitted once per leader and position, so the caller must retry a failed fetch itself. The replica
+    /// keeps running in the meantime.
     Offered {
-        /// Who offers.
         from: ReplicaId,
         /// The last entry that the snapshot contains.
         position: Position,
-        /// The members as of it; none where whoever made the snapshot did not know any yet. Then they are in the log.
+        /// The membership at that position. Empty if the snapshot was taken before its replica knew the membership, which is then in the
+        /// Raft log.
         members: Members,
     },
-    /// The proposal was certainly not appended; it is safe to try elsewhere.
+    /// The proposal was not appended, so it is safe to retry elsewhere.
     Refused {
-        /// The proposal.
         ticket: u64,
-        /// Why.
         why: Refusal,
     },
-    /// Leadership was lost before the proposal was known to be committed: it may or may not come to pass.
+    /// Leadership was lost before the proposal was known to be committed. It may or may not be applied.
     Abandoned {
-        /// The proposal.
         ticket: u64,
     },
-    /// The read may be answered as soon as the state machine has applied this index.
+    /// The read may be served once the state machine has applied `index`.
     ReadReady {
-        /// The read.
         ticket: u64,
-        /// The index to wait for.
         index: Index,
     },
-    /// The read cannot be answered here, or not in time.
+    /// The read failed or timed out.
     ReadLost {
-        /// The read.
         ticket: u64,
-        /// Why.
         why: ReadLoss,
     },
-    /// Role, term or known leader changed.
+    /// The role, term or known leader changed.
     Role {
-        /// What this replica is now.
         role: Role,
-        /// Its term.
         term: Term,
-        /// Who leads in that term, if known; this replica itself if it leads.
+        /// The leader of that term, if known. May be this replica.
         leader: Option<ReplicaId>,
     },
-    /// Read entries that are only on the disk, for a slow follower. Then say [`Event::Fetched`].
+    /// Read evicted entries from disk for a slow follower. Then send [`Event::Fetched`].
     Fetch {
-        /// Names the fetch.
         number: u64,
-        /// The first index.
         from: Index,
-        /// The last index, included; fewer entries are fine.
+        /// The last index, inclusive. The caller may return fewer entries.
         through: Index,
-        /// Payload bytes at which to stop; at least one entry.
+        /// The limit on payload bytes. At least one entry must be returned regardless.
         bytes_max: u64,
     },
-    /// The log was trimmed here: the disk may forget everything through it.
+    /// The Raft log was trimmed, so the entries through this position may be deleted from disk.
     Trimmed {
-        /// The last entry that is gone.
+        /// The last trimmed entry.
         position: Position,
     },
 }
 
-/// A committed entry on its way to the state machine.
+/// A committed entry for the state machine to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Its position.
     pub index: Index,
-    /// The term in which it was proposed.
     pub term: Term,
-    /// What the payload is for.
     pub kind: EntryKind,
-    /// The proposed bytes, or the encoded [`Members`]; empty for a leader's first entry, and where a joint
-    /// configuration is left.
+    /// The proposed bytes or the encoded [`Members`]. Empty for a new leader's first entry and for the entry that leaves a joint
+    /// configuration.
     pub payload: Bytes,
-    /// The ticket, if it was proposed here, in this term.
+    /// The ticket, if this replica proposed the entry in the entry's term.
     pub ticket: Option<u64>,
 }
 
-/// A change of who belongs to a group. Each says what shall be so, and is [`Refusal::Nothing`] where it is.
+/// A membership change. A change that is already in effect is rejected with [`Refusal::Nothing`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new replica follows.
+    /// Adds a new replica as a learner.
     AddLearner(ReplicaId),
-    /// A learner becomes a voter, and a replica that is to go is no member any more. With both, the old and the new
-    /// voters must agree for a while; the leader ends that by itself.
+    /// Promotes a learner, removes a replica, or both. Doing both uses joint consensus, which the leader leaves automatically.
     Replace {
-        /// Who becomes a voter.
+        /// The learner to promote.
         add: Option<ReplicaId>,
-        /// Who goes; whether it is a member or not any more.
+        /// The replica to remove. It may already be gone.
         remove: Option<ReplicaId>,
     },
-    /// A learner goes before it became a voter.
+    /// Removes a learner that was never promoted.
     RemoveLearner(ReplicaId),
 }
 
-/// Why a proposal was not appended.
+/// The reason why a proposal was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica does not lead, or is handing leadership over.
+    /// This replica is not the leader, or is transferring leadership.
     NotLeader {
-        /// Who does, if known.
         leader: Option<ReplicaId>,
     },
-    /// Too much waits to be committed; for a change of members also: another is under way, or this leader is so new
-    /// that it has committed nothing yet.
+    /// Too much is uncommitted. A membership change is also rejected if another is in progress or the leader has not yet committed an entry
+    /// in its term.
     Busy,
-    /// The change asks for what is so already.
+    /// The change is already in effect.
     Nothing,
-    /// The change would leave nobody who votes.
+    /// The change would remove the last voter.
     NoVoters,
-    /// The change would remove the leader that is asked: hand leadership over first, then ask the next one.
+    /// The change would remove the leader. Transfer leadership first, then propose it to the new leader.
     RemovesLeader,
-    /// This replica is not what the change needs: one that becomes a voter must be a member and not go at once, one that
-    /// is removed as a learner must not vote, a new one needs an id above zero and a place below `MEMBERS_MAX`.
+    /// The change is invalid for this replica. A promoted replica must be a member and must not be removed in the same change. A removed
+    /// learner must not be a voter. A new replica needs a nonzero id, and the group must stay within `MEMBERS_MAX`.
     Unfit {
-        /// The replica.
         id: ReplicaId,
     },
     /// The payload is empty or larger than `ENTRY_BYTES_MAX`.
     Size {
-        /// Its bytes.
         bytes: usize,
     },
 }
 
-/// Why a read got no index.
+/// The reason why a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadLoss {
-    /// This replica does not lead, or no longer.
+    /// This replica is not the leader, or lost leadership.
     NotLeader {
-        /// Who does, if known.
         leader: Option<ReplicaId>,
     },
-    /// Too many reads wait.
+    /// Too many reads are pending.
     Busy,
-    /// No majority answered within `READ_TICKS_MAX`.
+    /// No majority responded within `READ_TICKS_MAX`.
     Late,
 }
 
-/// What a replica is in its group.
+/// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// It follows and never stands for election: a learner, or no member, be it not yet or not any more.
+    /// Follows a leader and never campaigns: a learner, or a replica that is not currently a member.
     Learner,
-    /// It follows a leader, or waits for one.
     Follower,
-    /// It asks whether an election would be won.
+    /// Is requesting pre-votes.
     PreCandidate,
-    /// It stands for election.
     Candidate,
-    /// It leads.
     Leader,
 }
 
-/// What can be wrong with what a replica is given. The replica is unchanged by an event that it refuses.
+/// An error in a replica's input. A rejected event leaves the replica unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// Bytes from a peer that are no message.
-    #[error("a message of {bytes} bytes cannot be decoded: {what}")]
+    /// A peer sent malformed bytes.
+    #[error("cannot decode a Raft message of {bytes} bytes: {what}")]
     Undecodable {
-        /// The length of the input.
         bytes: usize,
-        /// What was found.
         what: &'static str,
-        /// The decoder's own words, if it had any.
+        /// The decoder's error, if any.
         source: Option<rmp_serde::decode::Error>,
     },
-    /// A message that no honest replica of this group sends to this one.
-    #[error("{shard} refuses a {kind:?} from replica {from}: {why}")]
+    /// A message that no correct replica of this group would send to this one.
+    #[error("{shard} rejected a {kind:?} message from replica {from}: {why}")]
     Foreign {
-        /// The group.
         shard: ShardId,
         /// The claimed sender.
         from: ReplicaId,
-        /// The message's kind.
         kind: MessageKind,
-        /// What is wrong with it.
         why: &'static str,
     },
-    /// What was recovered cannot be the log of a replica.
-    #[error("the recovered log of {shard} is not usable at index {index}: {why}")]
+    /// The recovered Raft log is inconsistent.
+    #[error("the recovered Raft log of {shard} is invalid at index {index}: {why}")]
     Recovered {
-        /// The group.
         shard: ShardId,
-        /// Where.
         index: Index,
-        /// What is wrong with it.
         why: &'static str,
     },
-    /// The entries read back for a follower are not those that were written.
-    #[error("{shard} read back entries that do not fit its log at index {index}; the log file is damaged")]
+    /// The entries read from disk for a follower differ from those that were written.
+    #[error("the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt")]
     FetchedOther {
-        /// The group.
         shard: ShardId,
-        /// Where.
         index: Index,
     },
-    /// The options contradict each other.
-    #[error("the options of {shard} are not usable: {why}")]
+    /// The replica options are inconsistent.
+    #[error("the replica options of {shard} are invalid: {why}")]
     Options {
-        /// The group.
         shard: ShardId,
-        /// What is wrong with them.
         why: &'static str,
     },
-    /// raft-rs would not start.
-    #[error("raft did not start for {shard}")]
+    #[error("cannot start Raft for {shard}")]
     Start {
-        /// The group.
         shard: ShardId,
-        /// Its words.
         source: raft::Error,
     },
 }
 
 impl ConsensusError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         match self {
             Self::Undecodable { .. } | Self::Foreign { .. } => Class::Refuse,

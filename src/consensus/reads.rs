@@ -1,10 +1,10 @@
-//! Linearizable reads: tickets wait for a round, a round asks a majority whether this replica still leads.
-//! One round is under way at a time and serves every ticket that came before it. It does not know raft-rs.
+//! Batches linearizable reads (Raft's ReadIndex). Each round asks a majority to confirm that this replica is still the leader. One round
+//! runs at a time and serves all reads that arrived before it started. This module does not depend on raft-rs.
 
 use crate::id::{Boot, Incarnation, ReplicaId};
 use crate::limits;
 
-/// Names a round uniquely among all rounds of all lives of all replicas of a group.
+/// The id of a read round, unique across all replicas of a group and all their incarnations.
 pub(super) type Context = [u8; limits::MESSAGE_CONTEXT_BYTES_MAX];
 
 #[derive(Debug)]
@@ -17,10 +17,10 @@ struct Waiting {
 pub(super) struct Reads {
     life: (ReplicaId, Boot, Incarnation),
     rounds: u64,
-    /// Tickets of the round under way.
+    /// The reads served by the current round.
     asked: Vec<Waiting>,
     under_way: bool,
-    /// Tickets that wait for the next round.
+    /// The reads waiting for the next round.
     fresh: Vec<Waiting>,
 }
 
@@ -33,7 +33,7 @@ impl Reads {
         self.asked.len() + self.fresh.len()
     }
 
-    /// Whether the ticket was taken.
+    /// Queues a read. Returns `false` if too many are pending.
     #[must_use]
     pub(super) fn push(&mut self, ticket: u64) -> bool {
         let room = self.waiting() < limits::READS_WAITING_MAX;
@@ -43,7 +43,7 @@ impl Reads {
         room
     }
 
-    /// Begins a round, if somebody waits for one and none is under way.
+    /// Starts a round if reads are queued and no round is in progress.
     pub(super) fn begin(&mut self) -> Option<Context> {
         if self.under_way || self.fresh.is_empty() {
             return None;
@@ -63,7 +63,7 @@ impl Reads {
         context
     }
 
-    /// The tickets of the round, if it is the one under way.
+    /// Finishes the current round and returns its tickets. Returns none if `context` belongs to another round.
     pub(super) fn answered(&mut self, context: &[u8]) -> Vec<u64> {
         if !self.under_way || context != self.context() {
             return Vec::new();
@@ -72,7 +72,7 @@ impl Reads {
         self.asked.drain(..).map(|waiting| waiting.ticket).collect()
     }
 
-    /// Lets a tick pass and returns the tickets that have waited too long. Their round stays under way.
+    /// Advances time by one tick and returns the tickets that timed out. Their round continues.
     pub(super) fn tick(&mut self) -> Vec<u64> {
         let mut late = Vec::new();
         for waiting in self.asked.iter_mut().chain(&mut self.fresh) {
@@ -86,7 +86,7 @@ impl Reads {
         late
     }
 
-    /// Ends everything: leadership was lost, and with it the round.
+    /// Aborts the round after a loss of leadership, and returns all pending tickets.
     pub(super) fn lose(&mut self) -> Vec<u64> {
         self.under_way = false;
         self.asked.drain(..).chain(self.fresh.drain(..)).map(|waiting| waiting.ticket).collect()

@@ -1,4 +1,4 @@
-//! Stories of small groups that are told shorter in code than in a script, and properties of all of them.
+//! Scenario tests that are shorter as code than as golden scripts, and property tests.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -33,7 +33,7 @@ fn three_replicas_elect_one_leader_and_replicate() {
 }
 
 #[test]
-fn followers_that_both_doubt_their_leader_elect_one_of_them_without_a_tick() {
+fn two_followers_that_suspect_the_leader_elect_one_of_them_without_a_tick() {
     for (order, together) in [([2, 3], true), ([3, 2], true), ([2, 3], false), ([3, 2], false)] {
         for (behind, winner) in [(None, 2), (Some(2), 3), (Some(3), 2)] {
             let mut world = World::led();
@@ -55,7 +55,7 @@ fn followers_that_both_doubt_their_leader_elect_one_of_them_without_a_tick() {
 }
 
 #[test]
-fn a_preferred_rival_that_reaches_no_majority_does_not_hold_up_the_one_that_does() {
+fn a_preferred_pre_candidate_without_a_majority_does_not_block_the_other() {
     let mut world = World::new(5, 1);
     world.step(id(5), Event::Campaign);
     world.tick(limits::HEARTBEAT_TICKS);
@@ -67,7 +67,7 @@ fn a_preferred_rival_that_reaches_no_majority_does_not_hold_up_the_one_that_does
 }
 
 #[test]
-fn one_follower_that_doubts_a_living_leader_does_not_depose_it() {
+fn one_follower_cannot_depose_a_live_leader() {
     let mut world = World::led();
     let term = world.replica(1).term();
     world.step(id(2), Event::Campaign);
@@ -77,7 +77,7 @@ fn one_follower_that_doubts_a_living_leader_does_not_depose_it() {
 }
 
 #[test]
-fn who_answers_is_active_at_every_tick_and_who_does_not_is_active_no_more() {
+fn a_responsive_peer_is_active_at_every_tick_and_a_silent_one_is_not() {
     let mut world = World::led();
     world.tick(2 * limits::ELECTION_TICKS);
     let active = |world: &World| world.replica(1).peers().iter().filter(|peer| peer.active).count();
@@ -94,13 +94,13 @@ fn who_answers_is_active_at_every_tick_and_who_does_not_is_active_no_more() {
 }
 
 #[test]
-fn a_learner_that_took_the_snapshot_of_all_there_is_counts_as_one_that_has_it() {
+fn a_learner_that_installs_a_snapshot_of_the_whole_log_counts_as_caught_up() {
     let mut world = World::led();
     world.propose(1, 1, "a");
     world.run();
     world.join(4);
     world.change(1, 2, Change::AddLearner(id(4)));
-    // Nothing reaches it before the log is trimmed to its end.
+    // The learner receives nothing until the whole log is trimmed.
     world.isolate(4);
     world.tick(limits::HEARTBEAT_TICKS);
     let last = world.replica(1).last_index();
@@ -113,7 +113,7 @@ fn a_learner_that_took_the_snapshot_of_all_there_is_counts_as_one_that_has_it() 
     assert_eq!((peer.state, peer.matched, peer.active), (PeerState::Replicating, last, true));
 }
 
-/// Everybody who is left starts again, with what was durable.
+/// Restarts all remaining replicas from their durable state.
 fn restart_all(world: &mut World) {
     for at in world.everybody() {
         world.kill(at.0);
@@ -123,7 +123,7 @@ fn restart_all(world: &mut World) {
 }
 
 #[test]
-fn a_group_of_one_that_has_moved_needs_no_more_of_the_replica_that_it_left() {
+fn a_moved_single_voter_group_restarts_without_its_old_replica() {
     let mut world = World::new(1, 1);
     world.step(id(1), Event::Campaign);
     world.run();
@@ -143,7 +143,7 @@ fn a_group_of_one_that_has_moved_needs_no_more_of_the_replica_that_it_left() {
 }
 
 #[test]
-fn a_replica_that_is_told_to_lead_while_it_applies_a_change_of_members_does_so_afterwards() {
+fn a_transfer_target_campaigns_once_it_has_applied_a_pending_membership_change() {
     let mut world = World::led();
     world.seat(2).busy = true;
     world.join(4);
@@ -151,22 +151,22 @@ fn a_replica_that_is_told_to_lead_while_it_applies_a_change_of_members_does_so_a
     world.run();
     world.step(id(1), Event::Transfer { to: id(2) });
     world.run();
-    assert_eq!(world.leader(), 1, "the change is not applied at 2");
+    assert_eq!(world.leader(), 1, "replica 2 has not applied the change yet");
     let through = world.seat(2).applied.last().unwrap().index;
     world.seat(2).busy = false;
     world.step(id(2), Event::Applied { through });
     world.run();
-    assert_eq!(world.leader(), 2, "without a tick");
+    assert_eq!(world.leader(), 2, "the transfer must complete without a tick");
 }
 
-/// Seed 11545230665833396380 of [`a_group_agrees_whatever_changes_and_whatever_is_lost`] came here: the last word of a
-/// leader that has gone was refused as one that no honest replica sends, and the group waited for an election timeout.
+/// Regression test for seed 11545230665833396380 of [`a_group_agrees_whatever_changes_and_whatever_is_lost`]. The `TimeoutNow` of a removed
+/// leader must not be rejected as invalid, or the group waits for an election timeout.
 #[test]
-fn a_replica_that_is_told_to_lead_as_the_only_voter_does_so_once_its_log_is_durable() {
+fn a_sole_voter_handles_timeout_now_once_its_log_is_durable() {
     let mut world = World::new(2, 11_545_230_665_833_396_380);
     world.step(id(2), Event::Campaign);
     world.run();
-    // The leader has the other removed and falls before it hears that this is committed.
+    // The leader proposes to remove the other replica, and crashes before it learns that the entry is committed.
     world.lost.insert(MessageKind::AppendResponse);
     world.change(2, 1, Change::Replace { add: None, remove: Some(id(1)) });
     world.run();
@@ -176,11 +176,11 @@ fn a_replica_that_is_told_to_lead_as_the_only_voter_does_so_once_its_log_is_dura
     world.step(id(1), Event::Campaign);
     world.run();
     assert_eq!(*world.replica(2).members(), Members::of([id(2)], []));
-    assert_eq!(world.leader(), 2, "without a tick");
+    assert_eq!(world.leader(), 2, "the transfer must complete without a tick");
 }
 
 #[test]
-fn a_leader_hands_nothing_over_while_a_change_of_members_is_under_way() {
+fn leadership_is_not_transferred_during_a_membership_change() {
     let mut world = World::led();
     world.join(4);
     world.change(1, 1, Change::AddLearner(id(4)));
@@ -196,7 +196,7 @@ fn a_leader_hands_nothing_over_while_a_change_of_members_is_under_way() {
 }
 
 #[test]
-fn a_majority_that_starts_again_needs_no_replica_that_was_replaced() {
+fn a_restarted_majority_does_not_need_a_replaced_replica() {
     let mut world = World::led();
     world.join(4);
     world.change(1, 1, Change::AddLearner(id(4)));
@@ -213,7 +213,7 @@ fn a_majority_that_starts_again_needs_no_replica_that_was_replaced() {
 }
 
 #[test]
-fn a_single_replica_commits_by_its_own_write_alone() {
+fn a_single_replica_commits_once_its_own_write_is_durable() {
     let mut world = World::new(1, 1);
     world.seat(1).stuck = true;
     world.tick(2 * limits::ELECTION_TICKS);
@@ -229,7 +229,7 @@ fn a_single_replica_commits_by_its_own_write_alone() {
 }
 
 #[test]
-fn more_proposals_than_may_wait_are_refused() {
+fn proposals_beyond_the_pending_limit_are_rejected() {
     let mut world = World::led();
     world.isolate(1);
     let full = limits::PROPOSALS_WAITING_MAX as u64;
@@ -254,8 +254,8 @@ fn a_read_survives_lost_messages() {
 }
 
 #[test]
-#[should_panic(expected = "persisted 1000 where")]
-fn completions_out_of_order_are_a_programmer_error() {
+#[should_panic(expected = "write 1000 completed, but")]
+fn out_of_order_write_completions_panic() {
     let mut world = World::led();
     world.seat(1).stuck = true;
     world.propose(1, 1, "one");
@@ -263,7 +263,7 @@ fn completions_out_of_order_are_a_programmer_error() {
 }
 
 #[test]
-fn a_fetch_that_is_never_answered_or_fails_is_asked_for_again() {
+fn a_failed_or_timed_out_fetch_is_retried() {
     let mut world = World::led();
     world.isolate(3);
     for ticket in 1..=5 {
@@ -274,21 +274,21 @@ fn a_fetch_that_is_never_answered_or_fails_is_asked_for_again() {
     world.heal();
     world.seat(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
-    let Some(Effect::Fetch { number, .. }) = world.seat(1).fetches.pop_front() else { panic!("nothing is fetched") };
+    let Some(Effect::Fetch { number, .. }) = world.seat(1).fetches.pop_front() else { panic!("no fetch was requested") };
     world.tick(4 * limits::HEARTBEAT_TICKS);
-    assert!(world.seat(1).fetches.is_empty(), "it is not asked for twice");
+    assert!(world.seat(1).fetches.is_empty(), "a pending fetch must not be duplicated");
     world.step(id(1), Event::Fetched { number, entries: Vec::new() });
     world.tick(limits::HEARTBEAT_TICKS);
-    assert!(world.seat(1).fetches.pop_front().is_some(), "a failed fetch is asked for again");
+    assert!(world.seat(1).fetches.pop_front().is_some(), "a failed fetch must be retried");
     world.tick(limits::FETCH_TICKS_MAX as usize + 2 * limits::HEARTBEAT_TICKS);
-    assert!(!world.seat(1).fetches.is_empty(), "an unanswered fetch is asked for again");
+    assert!(!world.seat(1).fetches.is_empty(), "a timed-out fetch must be retried");
     world.seat(1).stuck = false;
     world.tick(3 * limits::HEARTBEAT_TICKS);
     assert_eq!(world.seat(3).applied.len(), 6);
 }
 
 #[test]
-fn entries_that_were_not_written_are_not_taken_from_the_disk() {
+fn fetched_entries_that_do_not_match_the_log_are_a_fatal_error() {
     let mut world = World::led();
     world.isolate(3);
     for ticket in 1..=5 {
@@ -362,7 +362,7 @@ fn a_torn_write_of_a_new_term_starts_in_that_term_without_a_vote() {
 }
 
 #[test]
-fn a_log_that_cannot_be_is_refused() {
+fn an_inconsistent_recovered_log_is_rejected() {
     let entry =
         |index, term| Entry { index: Index(index), term: Term(term), kind: EntryKind::Normal, payload: payload("e") };
     let start = |trimmed: (u64, u64), entries: Vec<Entry>, applied| {
@@ -387,7 +387,7 @@ fn a_log_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn who_does_not_vote_never_stands() {
+fn a_non_voter_never_campaigns() {
     for members in [Members::of([1, 2, 3].map(id), [id(4)]), Members::of([1, 2, 3].map(id), []), Members::default()] {
         let options = ReplicaOptions { members, ..options(4) };
         let mut learner = Replica::new(options, Recovered::default(), Index(0)).unwrap();
@@ -402,7 +402,7 @@ fn who_does_not_vote_never_stands() {
 }
 
 #[test]
-fn a_leader_sees_which_of_its_peers_only_learns_and_how_far_it_is() {
+fn a_leader_reports_the_role_and_progress_of_its_peers() {
     let mut world = World::led();
     world.join(4);
     world.change(1, 7, Change::AddLearner(id(4)));
@@ -421,7 +421,7 @@ fn a_leader_sees_which_of_its_peers_only_learns_and_how_far_it_is() {
 }
 
 #[test]
-fn a_change_is_given_up_with_the_leadership() {
+fn a_membership_change_is_abandoned_when_leadership_is_lost() {
     let mut world = World::led();
     world.isolate(1);
     world.change(1, 7, Change::AddLearner(id(4)));
@@ -433,7 +433,7 @@ fn a_change_is_given_up_with_the_leadership() {
 }
 
 #[test]
-fn a_snapshot_is_not_installed_over_what_was_received_since() {
+fn a_snapshot_is_not_installed_if_the_log_has_caught_up_since_the_offer() {
     let mut world = World::led();
     world.isolate(3);
     world.propose(1, 1, "one");
@@ -448,7 +448,7 @@ fn a_snapshot_is_not_installed_over_what_was_received_since() {
     let later = Position { index: Index(9), term: Term(4) };
     let after = HardState { term: Term(4), vote: None, commit: Index(9) };
     assert_eq!(world.replica(3).install_hard_state(later), Some(after));
-    // Another leader still has all of the log.
+    // The next leader still has the whole log.
     world.isolate(1);
     world.tick(4 * limits::ELECTION_TICKS);
     assert_eq!(world.replica(3).committed(), Index(4));
@@ -456,7 +456,7 @@ fn a_snapshot_is_not_installed_over_what_was_received_since() {
 }
 
 #[test]
-fn a_sole_voter_speaks_to_learners_only_in_a_durable_term() {
+fn a_sole_voter_sends_to_learners_only_once_its_term_is_durable() {
     let options = ReplicaOptions { members: Members::of([id(1)], [id(2)]), ..options(1) };
     let mut replica = Replica::new(options, Recovered::default(), Index(0)).unwrap();
     let mut effects = Vec::new();
@@ -481,11 +481,11 @@ fn the_same_seed_gives_the_same_trace() {
         world.trace
     };
     assert_eq!(story(5), story(5));
-    assert!((0..8).any(|seed| story(seed) != story(5)), "a seed decides something");
+    assert!((0..8).any(|seed| story(seed) != story(5)), "different seeds must give different traces");
 }
 
 #[test]
-fn three_replicas_with_one_seed_do_not_stand_in_step_for_ever() {
+fn replicas_with_the_same_seed_do_not_split_the_vote_forever() {
     for seed in 0..50 {
         let mut world = World::new(3, seed);
         world.tick(4 * limits::ELECTION_TICKS);
@@ -542,7 +542,7 @@ fn any_poke() -> impl Strategy<Value = Poke> {
     ]
 }
 
-/// A caller that does what a replica says, while strangers say anything to it.
+/// Feeds one input, which may be an arbitrary message, to the replica and executes the effects as a correct caller would.
 fn poke(replica: &mut Replica, writes: &mut VecDeque<u64>, poke: Poke) {
     let event = match poke {
         Poke::Foreign(mut message) => {
@@ -582,7 +582,7 @@ fn poke(replica: &mut Replica, writes: &mut VecDeque<u64>, poke: Poke) {
     }
 }
 
-/// One of the things that may happen to a group of up to seven replicas.
+/// Applies one random fault or operation to a group of up to seven replicas.
 fn unrest(world: &mut World, ticket: u64, (what, one, other, records): (u8, u64, u64, usize)) {
     let leads = |seat: &Seat| seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
     let leader = world.seats.iter().find(|(_, seat)| leads(seat)).map(|(at, _)| at.0);
@@ -640,7 +640,7 @@ proptest! {
     }
 
     #[test]
-    fn a_group_agrees_whatever_is_lost(
+    fn a_group_agrees_despite_crashes_and_message_loss(
         steps in proptest::collection::vec((0..12u8, 1..4u64, 0..4_usize), 1..80),
         seed: u64,
     ) {

@@ -1,6 +1,5 @@
-//! A small group in one deterministic loop: replicas, the wires between them, their disks, and what they told their
-//! callers. Tests and scripts play their stories on it. It does not know what a story is about; what must hold in
-//! every story it checks after every step.
+//! A deterministic in-memory Raft group for tests and golden scripts: replicas, their network, their disks and their effects. It checks the
+//! Raft safety invariants after every step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,19 +19,19 @@ pub(super) fn payload(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// One replica with its disk, and what it told its caller.
+/// A replica with its simulated disk and its recorded effects.
 pub(super) struct Seat {
     pub(super) replica: Option<Replica>,
     pub(super) disk: Recovered,
     pub(super) writes: VecDeque<Effect>,
-    /// The disk is stuck: writes and fetches wait.
+    /// Whether the disk is stalled, so writes and fetches do not complete.
     pub(super) stuck: bool,
-    /// The state machine is busy: what is given out is not applied yet.
+    /// Whether the state machine is stalled, so emitted entries are not reported as applied.
     pub(super) busy: bool,
     pub(super) fetches: VecDeque<Effect>,
-    /// The newest snapshot: the last entry in it and the members as of it.
+    /// The last index and the membership of the newest snapshot.
     pub(super) kept: (Index, Members),
-    /// The snapshot it was offered last.
+    /// The last snapshot offer received.
     pub(super) offered: Option<(ReplicaId, Position, Members)>,
     pub(super) applied: Vec<Committed>,
     pub(super) notices: Vec<Effect>,
@@ -43,12 +42,12 @@ impl Seat {
         self.applied.iter().find(|entry| entry.ticket == Some(ticket)).map(|entry| entry.index)
     }
 
-    /// Makes the oldest write durable.
+    /// Makes the oldest pending write durable.
     pub(super) fn write(&mut self) -> Option<Event> {
         self.write_part(usize::MAX)
     }
 
-    /// Makes so many records of the oldest write durable: its hard state, its truncation, its entries one by one.
+    /// Makes the first `records` records of the oldest pending write durable, in the order hard state, truncation, entries.
     fn write_part(&mut self, records: usize) -> Option<Event> {
         let Some(Effect::Persist { number, truncate_from, entries, hard_state }) = self.writes.pop_front() else {
             return None;
@@ -62,12 +61,12 @@ impl Seat {
         }
         let entries: Vec<Entry> = entries.into_iter().take(records.saturating_sub(before)).collect();
         let last = self.disk.entries.last().map_or(self.disk.trimmed.index, |entry| entry.index);
-        assert!(entries.first().is_none_or(|first| first.index.0 == last.0 + 1), "a gap on the disk");
+        assert!(entries.first().is_none_or(|first| first.index.0 == last.0 + 1), "the write leaves a gap on disk");
         self.disk.entries.extend(entries);
         Some(Event::Persisted { number })
     }
 
-    /// Reads what the oldest fetch asks for, two entries at most.
+    /// Serves the oldest pending fetch with at most two entries.
     pub(super) fn fetch(&mut self) -> Option<Event> {
         let Some(Effect::Fetch { number, from, through, .. }) = self.fetches.pop_front() else { return None };
         let wanted = |entry: &&Entry| entry.index >= from && entry.index <= through;
@@ -78,9 +77,9 @@ impl Seat {
 pub(super) struct World {
     pub(super) seats: BTreeMap<ReplicaId, Seat>,
     pub(super) wire: VecDeque<Message>,
-    /// Links on which every message is lost, by sender and receiver.
+    /// The `(sender, receiver)` links that drop every message.
     pub(super) cut: BTreeSet<(ReplicaId, ReplicaId)>,
-    /// Kinds of messages that are lost on every link.
+    /// The message kinds that are dropped on every link.
     pub(super) lost: BTreeSet<MessageKind>,
     /// Every effect, in order.
     pub(super) trace: Vec<(ReplicaId, Effect)>,
@@ -88,9 +87,9 @@ pub(super) struct World {
     seed: u64,
     boots: u64,
     leaders: BTreeMap<Term, ReplicaId>,
-    /// Every entry that anybody applied; the one at each index is the same for all, for ever.
+    /// Every entry that any replica applied. All replicas must apply the same entry at each index.
     history: BTreeMap<Index, Committed>,
-    /// The members from each of these entries on, as whoever came there first said.
+    /// The membership from each index on, as reported by the first replica to reach it.
     pub(super) configurations: BTreeMap<Index, Members>,
 }
 
@@ -99,7 +98,7 @@ impl World {
         Self::tuned(size, 0, seed, Knobs { append_bytes_max: 64, ..Knobs::default() })
     }
 
-    /// So many voters, then so many learners.
+    /// Creates a group with ids for the voters first, then the learners.
     pub(super) fn tuned(voters: u64, learners: u64, seed: u64, knobs: Knobs) -> Self {
         let mut world = Self {
             seats: BTreeMap::new(),
@@ -122,18 +121,18 @@ impl World {
         world
     }
 
-    /// Every replica there is or was.
+    /// Returns the ids of all replicas, including crashed ones.
     pub(super) fn everybody(&self) -> Vec<ReplicaId> {
         self.seats.keys().copied().collect()
     }
 
-    /// A new replica, which knows nobody.
+    /// Starts a new replica with an empty membership.
     pub(super) fn join(&mut self, at: u64) {
-        assert!(!self.seats.contains_key(&id(at)), "a replica id is never used twice");
+        assert!(!self.seats.contains_key(&id(at)), "replica ids must not be reused");
         self.start(id(at), Recovered::default(), (Index(0), Members::default()), Vec::new());
     }
 
-    /// Three replicas of which the first leads and has committed its first entry.
+    /// Returns three replicas, of which the first is the leader and has committed its first entry.
     pub(super) fn led() -> Self {
         let mut world = Self::new(3, 1);
         world.step(id(1), Event::Campaign);
@@ -173,21 +172,21 @@ impl World {
         self.seat(at).replica = None;
     }
 
-    /// Kills a replica while its oldest write is under way, so many records of which stay.
+    /// Crashes a replica during its oldest pending write, of which the first `records` records survive.
     pub(super) fn tear(&mut self, at: u64, records: usize) {
         let seat = self.seat(at);
-        seat.write_part(records).expect("a write is under way");
+        seat.write_part(records).expect("the replica has a pending write");
         seat.replica = None;
     }
 
-    /// Starts a killed replica from what reached its disk; its state machine has what is in its snapshot.
+    /// Restarts a crashed replica from its disk. Its state machine is reset to its snapshot.
     pub(super) fn restart(&mut self, at: u64) {
         let seat = self.seats.remove(&id(at)).unwrap();
         let applied = seat.applied.into_iter().filter(|entry| entry.index <= seat.kept.0).collect();
         self.start(id(at), seat.disk, seat.kept, applied);
     }
 
-    /// A snapshot through an entry, durable at once.
+    /// Takes a snapshot through an index, which is durable immediately.
     pub(super) fn snapshot(&mut self, at: u64, through: Index) {
         let members = self.replica(at).members_at(through).cloned();
         if let Some(members) = members.filter(|_| through >= self.seats[&id(at)].kept.0) {
@@ -196,14 +195,13 @@ impl World {
         self.step(id(at), Event::SnapshotWritten { through });
     }
 
-    /// A snapshot through an entry, and the log through it goes.
+    /// Takes a snapshot through an index and trims the Raft log to it.
     pub(super) fn trim(&mut self, at: u64, through: Index) {
         self.snapshot(at, through);
         self.step(id(at), Event::Trim { through });
     }
 
-    /// Puts the snapshot that a replica was offered in the place of all it has, if it still needs it, and starts it
-    /// anew. Whether it was offered one.
+    /// Recreates a replica from the snapshot it was offered, if it still needs it. Returns whether there was an offer.
     pub(super) fn install(&mut self, at: u64) -> bool {
         let Some((_, position, members)) = self.seat(at).offered.take() else { return false };
         let hard_state = self.replica(at).install_hard_state(position);
@@ -227,7 +225,7 @@ impl World {
         self.try_step(at, event).unwrap();
     }
 
-    /// Gives an event to a replica, if it lives, and carries out the effects, but for writes and fetches, which wait.
+    /// Steps a running replica and executes its effects. Writes and fetches are only queued.
     pub(super) fn try_step(&mut self, at: ReplicaId, event: Event) -> Result<(), ConsensusError> {
         let Some(seat) = self.seats.get_mut(&at) else { return Ok(()) };
         let Some(replica) = &mut seat.replica else { return Ok(()) };
@@ -239,7 +237,7 @@ impl World {
             match effect {
                 Effect::Persist { ref entries, hard_state, .. } => {
                     if let (Some(hard_state), Some(first)) = (hard_state, entries.first()) {
-                        assert!(hard_state.commit < first.index, "{at} calls committed what is not yet written");
+                        assert!(hard_state.commit < first.index, "replica {at} persists a commit index beyond its written entries");
                     }
                     seat.writes.push_back(effect);
                 }
@@ -250,7 +248,7 @@ impl World {
                 }
                 Effect::Apply { entries } => {
                     let next = seat.applied.len() as u64 + 1;
-                    assert_eq!(entries[0].index, Index(next), "{at} applies out of order");
+                    assert_eq!(entries[0].index, Index(next), "replica {at} applies entries out of order");
                     applied = entries.last().map(|entry| entry.index);
                     for entry in &entries {
                         let bare = Committed { ticket: None, ..entry.clone() };
@@ -258,15 +256,15 @@ impl World {
                             fresh.push((entry.index, entry.term));
                             bare.clone()
                         });
-                        assert_eq!(*first, bare, "{at} applies another entry than others before it");
+                        assert_eq!(*first, bare, "replica {at} applies a different entry than other replicas");
                     }
                     seat.applied.extend(entries);
                 }
                 Effect::Members { members, index } => {
                     let next = seat.applied.len() as u64 + 1;
-                    assert_eq!(index, Index(next), "{at} does not say who the members are before the entry");
+                    assert_eq!(index, Index(next), "replica {at} must emit the membership directly before its entry");
                     let first = self.configurations.entry(index).or_insert_with(|| members.clone());
-                    assert_eq!(*first, members, "{at} goes over to other members at {index}");
+                    assert_eq!(*first, members, "replica {at} has a different membership at index {index}");
                 }
                 Effect::Offered { from, position, members } => seat.offered = Some((from, position, members)),
                 Effect::Trimmed { position } => {
@@ -281,7 +279,7 @@ impl World {
             }
         }
         for (index, term) in fresh {
-            assert!(self.is_durable(index, term), "{at} applies {index}, which no quorum has");
+            assert!(self.is_durable(index, term), "replica {at} applies entry {index}, which is not durable on a quorum");
         }
         if let Some(through) = applied.filter(|_| !busy) {
             self.step(at, Event::Applied { through });
@@ -290,8 +288,8 @@ impl World {
         outcome
     }
 
-    /// Whether a quorum has an entry on its disks. A leader commits by the members of what it has applied, which may be
-    /// those of one change before the last that precedes the entry.
+    /// Returns whether a quorum has persisted an entry. A leader commits with the membership it has applied, which may be one change behind
+    /// the last change before the entry.
     fn is_durable(&self, index: Index, term: Term) -> bool {
         let has = |voter: &&ReplicaId| {
             self.seats.get(voter).is_some_and(|seat| {
@@ -305,7 +303,7 @@ impl World {
         before.any(|members| majority(&members.voters) && majority(&members.outgoing))
     }
 
-    /// The watermarks are in order, a term has one leader, and everybody has the members of what he was given to apply.
+    /// Checks that the indexes are ordered, each term has one leader, and the replica's membership matches its emitted entries.
     fn check(&mut self, at: ReplicaId) {
         let seat = &self.seats[&at];
         let status = seat.replica.as_ref().unwrap().status();
@@ -314,19 +312,19 @@ impl World {
         assert!(status.applied <= status.persisted && status.persisted <= status.last);
         if status.role == Role::Leader {
             let leader = *self.leaders.entry(status.term).or_insert(at);
-            assert_eq!(leader, at, "two lead in term {}", status.term);
+            assert_eq!(leader, at, "term {} has two leaders", status.term);
         }
         let given = seat.applied.last().map_or(status.applied, |entry| entry.index);
         let known = self.configurations.range(..=given).next_back().map(|(_, members)| members);
         let newcomer = seat.kept.1.is_empty() && status.members.is_empty();
-        assert!(newcomer || known == Some(&status.members), "{at} has the members {:?}", status.members);
+        assert!(newcomer || known == Some(&status.members), "replica {at} has the wrong membership {:?}", status.members);
     }
 
     pub(super) fn connected(&self, message: &Message) -> bool {
         !self.cut.contains(&(message.from, message.to)) && !self.lost.contains(&message.kind)
     }
 
-    /// Cuts every link between two sides.
+    /// Cuts every link between two sets of replicas.
     pub(super) fn part(&mut self, one: &[ReplicaId], other: &[ReplicaId]) {
         for (from, to) in one.iter().flat_map(|from| other.iter().map(move |to| (*from, *to))) {
             self.cut.extend([(from, to), (to, from)]);
@@ -347,7 +345,7 @@ impl World {
         self.lost.clear();
     }
 
-    /// Delivers and persists until nothing moves.
+    /// Delivers messages and completes disk operations until the group is idle.
     pub(super) fn run(&mut self) {
         for _ in 0..100_000 {
             if let Some(message) = self.wire.pop_front() {
@@ -361,7 +359,7 @@ impl World {
             let event = seat.write().or_else(|| seat.fetch()).unwrap();
             self.step(at, event);
         }
-        panic!("the group never comes to rest");
+        panic!("the group never becomes idle");
     }
 
     fn ready_disk(&self) -> Option<ReplicaId> {
@@ -370,7 +368,7 @@ impl World {
         self.seats.iter().find(|(_, seat)| ready(seat)).map(|(at, _)| *at)
     }
 
-    /// Lets ticks pass everywhere; the group comes to rest after each.
+    /// Ticks every replica `ticks` times, running until idle after each tick.
     pub(super) fn tick(&mut self, ticks: usize) {
         for _ in 0..ticks {
             for at in self.everybody() {
@@ -388,14 +386,14 @@ impl World {
         self.step(id(at), Event::Propose { ticket, payload: payload(text) });
     }
 
-    /// Who leads among those who can be reached.
+    /// Returns the only leader that is not isolated.
     pub(super) fn leader(&self) -> u64 {
         let leads = |(at, seat): (&ReplicaId, &Seat)| {
             let leads = seat.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader);
             (leads && !self.is_isolated(*at)).then_some(at.0)
         };
         let leaders: Vec<u64> = self.seats.iter().filter_map(leads).collect();
-        assert_eq!(leaders.len(), 1, "one leads");
+        assert_eq!(leaders.len(), 1, "expected exactly one leader");
         leaders[0]
     }
 }

@@ -1,21 +1,20 @@
-//! The header of a frame between nodes and the payload of a heartbeat, byte by byte. This file does not know what a
-//! link does with them.
+//! The wire format of frame headers and heartbeats between nodes.
 //!
 //! ```text
 //! header      version u8 (1), then one MessagePack array (rmp-serde, structs as arrays):
 //!             from, to, life [boot, incarnation], heard [boot, incarnation], sequence, lane, kind, code, call,
 //!             message, fragment, fragments, length, sent [control, bulk], received [control, bulk]
-//! heartbeat   payload of a frame of kind 0, one MessagePack array:
+//! heartbeat   payload of kind 0, one MessagePack array:
 //!             at, echo, held, missed, accepted, refusal (string), hello (binary or nil)
-//! raft        payload of kind 2, repeated to its end: shard u32, length u32 (little-endian), message
-//! request     payload of kind 3: the body; `code` is the method, `call` the caller's number
-//! answer      payload of kind 4: the body; `call` is the number of the request
-//! fault       payload of kind 5: detail; `code` says which fault, `call` is the number of the request
-//! grant       kind 1 has no payload: its header carries the credit
+//! raft        payload of kind 2, repeated: shard u32, length u32 (little-endian), message
+//! request     payload of kind 3: the body; `code` is the method, `call` the caller's call number
+//! response    payload of kind 4: the body; `call` is the number of the request
+//! fault       payload of kind 5: the detail; `code` is the fault code, `call` the number of the request
+//! grant       kind 1 has no payload; its header carries the credit
 //! ```
 //!
-//! A message longer than `FRAME_BYTES_MAX` travels as several frames with the same `message` number; every fragment
-//! but the last is exactly `FRAME_BYTES_MAX` long.
+//! A message longer than `FRAME_BYTES_MAX` is split into frames with the same `message` number. Every fragment but the last is exactly
+//! `FRAME_BYTES_MAX` long.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,15 +24,15 @@ use crate::id::{Boot, NodeId};
 use crate::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX};
 use crate::versioned;
 
-/// The version of the envelope this node speaks.
+/// The frame format version that this node uses.
 pub const VERSION: u8 = 1;
 
-/// One life of one end of a link: the process's boot, and how often the link was started within it. Larger is newer.
+/// The incarnation of one end of a link. A larger value is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Life {
-    /// The life of the node's process; never zero.
+    /// The incarnation of the node's process. Never zero.
     pub boot: Boot,
-    /// Which start of the link within that process this is.
+    /// Counts the starts of the link within that process.
     pub incarnation: u64,
 }
 
@@ -66,161 +65,152 @@ macro_rules! wire {
 }
 
 wire! {
-    /// What travels ahead of what.
+    /// The priority class of a frame. Each class has its own credit.
     Lane {
-        /// Small and urgent: heartbeats, votes, acknowledgements.
+        /// Small, urgent messages: heartbeats, votes and acknowledgements.
         Control = 0,
-        /// Everything with weight; waits for credit.
+        /// Large messages, which wait for credit.
         Bulk = 1,
     }
 }
 
 wire! {
-    /// What a frame's payload is.
+    /// The payload type of a frame.
     Kind {
-        /// Liveness, credit, and now and then the hello.
+        /// Carries liveness, credit and, periodically, the hello.
         Heartbeat = 0,
-        /// Credit alone.
+        /// Carries only credit.
         Grant = 1,
-        /// Messages of Raft groups.
+        /// A batch of Raft messages.
         Raft = 2,
-        /// A call.
+        /// The request of a call.
         Request = 3,
-        /// What a call returned.
+        /// The successful response to a call.
         Answer = 4,
-        /// Why a call returned nothing.
+        /// The error response to a call.
         Fault = 5,
     }
 }
 
 wire! {
-    /// What one node may ask of another. A number not listed here is answered with `FaultCode::UnknownMethod`.
+    /// The remote procedures that a node serves. An unknown number gets `FaultCode::UnknownMethod`.
     Method {
-        /// Append an encoded batch to a shard whose leader is there.
+        /// Appends an encoded batch to a shard that the node leads.
         Append = 1,
-        /// Run a part of a query there.
+        /// Runs part of a query.
         Scan = 2,
-        /// Read records by offset there.
+        /// Reads records by offset.
         Records = 3,
-        /// Say what the newest snapshot of a group there consists of, and keep its files a while.
+        /// Lists the files of a group's newest snapshot, and pins them for a while.
         Manifest = 4,
-        /// Read a piece of one of those files.
+        /// Reads a chunk of one of those files.
         Chunk = 5,
-        /// Carry out a command of the metadata group, whose leader is there.
+        /// Proposes a command to the metadata group, which the node leads.
         Govern = 6,
-        /// Say how the node there stands, and the groups that it leads.
+        /// Reports the status of the node and of the groups that it leads.
         Report = 7,
-        /// Say which moves are under way and should begin, where the metadata group is led.
+        /// Returns the running and proposed moves. Served by the leader of the metadata group.
         Plan = 8,
-        /// Let another node lead a shard that is led there.
+        /// Transfers the leadership of a shard that the node leads.
         Transfer = 9,
-        /// Seal a shard whose leader is there, for a backup, and do as for `Manifest`.
+        /// Seals a shard that the node leads, for a backup, and then acts like `Manifest`.
         Seal = 10,
-        /// Stop a part of a query there: nobody waits for it any more.
+        /// Cancels part of a query.
         Leave = 11,
-        /// Show the tree of actors there.
+        /// Returns the actor tree.
         Tree = 12,
-        /// Say what has changed there, for somebody who watches.
+        /// Returns the next live update for a watcher.
         Live = 13,
-        /// Make an actor there panic.
+        /// Makes an actor panic.
         Crash = 14,
-        /// Say how far the copies are that come to the node there.
+        /// Reports the progress of incoming snapshot transfers.
         Copies = 15,
-        /// Read a block of a segment that the leader there has sealed or merged.
+        /// Reads a block of a segment that the leader has sealed or compacted.
         Block = 16,
     }
 }
 
 wire! {
-    /// Why a call was answered without a result. Numbers below 128 belong to the link.
+    /// The error code of a failed call. Codes below 128 are reserved for the link.
     FaultCode {
-        /// The node does not know the method: it is of another version.
+        /// The node runs a version that does not have this method.
         UnknownMethod = 1,
-        /// The node serves too many calls already; this one was not begun.
+        /// The node is serving too many calls and did not start this one.
         Overloaded = 2,
-        /// Whoever was to answer went away without doing so, or the answer found no room in the queue.
+        /// The handler stopped without responding, or the send queue had no space for the response.
         Unanswered = 3,
-        /// The answer is longer than a message may be.
+        /// The response exceeds the maximum message size.
         TooLarge = 4,
-        /// The method itself refused; the detail is its own.
+        /// The method returned an error. The detail is method-specific.
         Application = 128,
     }
 }
 
-/// A call that was answered without a result.
+/// The error response to a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Which.
     pub code: FaultCode,
-    /// What the method says about it; empty for the link's own codes.
+    /// Method-specific detail. Empty for the link's own codes.
     pub detail: Bytes,
 }
 
 impl Fault {
-    /// A fault of the link itself.
+    /// Creates a fault without detail.
     #[must_use]
     pub const fn of(code: FaultCode) -> Self {
         Self { code, detail: Bytes::new() }
     }
 
-    /// A method's own refusal with its encoded reason.
+    /// Creates a method-specific fault with an encoded reason.
     #[must_use]
     pub const fn application(detail: Bytes) -> Self {
         Self { code: FaultCode::Application, detail }
     }
 }
 
-/// The header of a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// Who sent it.
     pub from: NodeId,
-    /// Whom it is for; another node that receives it drops it.
+    /// The recipient. Any other node drops the frame.
     pub to: NodeId,
-    /// The sender's life.
+    /// The sender's incarnation.
     pub life: Life,
-    /// The receiver's life as the sender knows it; zero before the sender heard anything.
+    /// The receiver's incarnation as known to the sender, or zero if unknown.
     pub heard: Life,
-    /// Counts the sender's frames within its life, from 1.
+    /// The frame number within the sender's incarnation, starting at 1.
     pub sequence: u64,
-    /// The lane whose credit it takes.
+    /// The priority class whose credit the frame consumes.
     pub lane: Lane,
-    /// What the payload is.
     pub kind: Kind,
-    /// Method or fault.
+    /// The method or fault code.
     pub code: u8,
-    /// Number of the call, unique within the life of the node that called.
+    /// The call number, unique within the caller's incarnation.
     pub call: u64,
-    /// Number of the message within the sender's life.
+    /// The message number within the sender's incarnation.
     pub message: u64,
-    /// Which fragment of the message this is.
+    /// The index of this fragment.
     pub fragment: u32,
-    /// How many there are.
+    /// The number of fragments in the message.
     pub fragments: u32,
-    /// Bytes of the whole message.
+    /// The length of the whole message in bytes.
     pub length: u32,
-    /// Bytes the sender has charged to each lane in its life, this frame included.
+    /// The total bytes that this incarnation of the sender has charged to each priority class, including this frame.
     pub sent: [u64; 2],
-    /// Bytes of the receiver's current life that the sender has taken off each lane.
+    /// The total bytes per priority class that the sender has received from the receiver's current incarnation.
     pub received: [u64; 2],
 }
 
 impl Header {
-    /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         versioned::encode(VERSION, self).into()
     }
 
-    /// Reads a header.
-    ///
-    /// # Errors
-    /// Empty, of another version, or not a header.
     pub fn decode(bytes: &[u8]) -> Result<Self, LinkError> {
         Ok(versioned::decode(VERSION, bytes)?)
     }
 
-    /// Whether its fragment numbers and the payload agree with each other and with the bounds.
+    /// Checks that the fragment fields and the payload length are consistent and within the limits.
     pub(super) fn check(&self, payload: usize) -> Result<(), LinkError> {
         let length = self.length as usize;
         let (fragment, fragments) = (self.fragment as usize, self.fragments as usize);
@@ -243,7 +233,7 @@ impl Header {
     }
 }
 
-/// How many frames a message of `length` bytes takes; an empty message takes one.
+/// Returns the number of frames for a message of `length` bytes. An empty message takes one.
 pub(super) const fn fragments_of(length: usize) -> usize {
     if length == 0 { 1 } else { length.div_ceil(FRAME_BYTES_MAX) }
 }
@@ -251,38 +241,35 @@ pub(super) const fn fragments_of(length: usize) -> usize {
 /// The payload of a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// The sender's own time in microseconds; only the sender reads it again.
+    /// The sender's clock in microseconds. Only the sender interprets it, when it is echoed.
     pub at: u64,
-    /// The receiver's `at` that the sender heard last; zero for none.
+    /// The last `at` received from the other end, or zero.
     pub echo: u64,
-    /// Microseconds between hearing that and sending this.
+    /// The microseconds between receiving that heartbeat and sending this one.
     pub held: u64,
-    /// Up to which of the receiver's frames some never came, by sequence; zero as long as all did.
+    /// Some of the receiver's frames up to this sequence number were lost. Zero if none were.
     pub missed: u64,
-    /// Whether the sender accepted the receiver's hello of its current life.
+    /// Whether the sender accepted the hello of the receiver's current incarnation.
     pub accepted: bool,
-    /// Why it did not, or empty.
+    /// The reason for rejecting the hello, or empty.
     pub refusal: String,
-    /// What the sender says about itself, as the caller encoded it; it does not come with every heartbeat.
+    /// The sender's encoded hello. Only some heartbeats include it.
     pub hello: Option<serde_bytes::ByteBuf>,
 }
 
 impl Heartbeat {
-    /// Its bytes.
+    /// Encodes the heartbeat.
     ///
     /// # Panics
-    /// When the hello is longer than `HELLO_BYTES_MAX` or the refusal longer than `REFUSAL_BYTES_MAX`.
+    /// Panics if the hello exceeds `HELLO_BYTES_MAX` or the rejection reason exceeds `REFUSAL_BYTES_MAX`.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        assert!(self.hello.as_ref().is_none_or(|hello| hello.len() <= HELLO_BYTES_MAX), "a hello is small");
-        assert!(self.refusal.len() <= REFUSAL_BYTES_MAX, "a refusal is one sentence");
-        Bytes::from(rmp_serde::to_vec(self).expect("numbers and bytes always encode into memory"))
+        assert!(self.hello.as_ref().is_none_or(|hello| hello.len() <= HELLO_BYTES_MAX), "the hello exceeds HELLO_BYTES_MAX");
+        assert!(self.refusal.len() <= REFUSAL_BYTES_MAX, "the rejection reason exceeds REFUSAL_BYTES_MAX");
+        Bytes::from(rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }
 
-    /// Reads a heartbeat.
-    ///
-    /// # Errors
-    /// Not a heartbeat, or one with a hello or refusal beyond its bound.
+    /// Decodes a heartbeat. Fails if it is malformed, or if its hello or rejection reason is too long.
     pub fn decode(bytes: &[u8]) -> Result<Self, LinkError> {
         let heartbeat: Self = rmp_serde::from_slice(bytes)?;
         let hello = heartbeat.hello.as_ref().map_or(0, |hello| hello.len());
@@ -323,12 +310,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn a_header_reads_back(header in header()) {
+        fn a_header_round_trips(header in header()) {
             prop_assert_eq!(Header::decode(&header.encode()).unwrap(), header);
         }
 
         #[test]
-        fn a_heartbeat_reads_back(at: u64, echo: u64, accepted: bool, refusal in "[a-z ]{0,200}",
+        fn a_heartbeat_round_trips(at: u64, echo: u64, accepted: bool, refusal in "[a-z ]{0,200}",
                                   hello in prop::option::of(prop::collection::vec(any::<u8>(), 0..500))) {
             let hello = hello.map(serde_bytes::ByteBuf::from);
             let heartbeat = Heartbeat { at, echo, held: 3, missed: at ^ echo, accepted, refusal, hello };
@@ -345,7 +332,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_or_flipped_header_never_panics(header in header(), at: usize, flip in 1u8.., cut: bool) {
+        fn a_truncated_or_corrupt_header_never_causes_a_panic(header in header(), at: usize, flip in 1u8.., cut: bool) {
             let mut bytes = header.encode().to_vec();
             let at = at % bytes.len();
             if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
@@ -356,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn an_unsupported_version_is_reported() {
         assert!(matches!(Header::decode(&[9, 1, 2]), Err(LinkError::Version { found: 9 })));
     }
 }

@@ -1,4 +1,4 @@
-//! What can be wrong with a frame. None of it is fatal: the frame is dropped and counted.
+//! Errors in received frames. None is fatal: the frame is dropped and counted.
 
 use thiserror::Error;
 
@@ -7,98 +7,76 @@ use crate::class::Class;
 use crate::id::NodeId;
 use crate::versioned::VersionedError;
 
-/// Why a frame was not taken.
+/// The reason why a frame was rejected.
 #[derive(Debug, Error)]
 pub enum LinkError {
-    /// No header at all.
-    #[error("a frame came without a header")]
+    #[error("received a frame without a header")]
     Empty,
-    /// A node that speaks another envelope.
-    #[error("a frame came with envelope version {found}, this node speaks {}: run one version on all nodes", VERSION)]
+    #[error("received a frame of format version {found}, but this node uses {}: run the same version on all nodes", VERSION)]
     Version {
-        /// The version in the frame.
         found: u8,
     },
-    /// Not MessagePack, or not these fields.
-    #[error("a frame does not decode: {0}")]
+    #[error("cannot decode a frame: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
-    /// A number without a meaning here.
-    #[error("{found} names no {of}")]
+    /// An unknown enum discriminant.
+    #[error("unknown {of} code {found}")]
     Code {
-        /// The enumeration.
+        /// The name of the enum.
         of: &'static str,
-        /// The number.
         found: u8,
     },
-    /// A frame for another node, or from one this link does not serve.
-    #[error("a frame from node {from} is for node {to}")]
+    /// The frame's sender or recipient does not match this link.
+    #[error("received a misaddressed frame from node {from} to node {to}")]
     Misaddressed {
-        /// Its sender.
         from: NodeId,
-        /// Its addressee.
         to: NodeId,
     },
-    /// A frame of a life that has ended, the sender's or ours.
-    #[error("a frame belongs to an earlier life of a link ({life:?})")]
+    /// The frame belongs to an earlier incarnation of either end.
+    #[error("received a frame for an earlier link incarnation ({life:?})")]
     Stale {
-        /// The life it belongs to.
         life: Life,
     },
-    /// A frame that came before, or too late to tell.
-    #[error("frame {sequence} came twice or too late")]
+    /// The frame is a duplicate, or too old to tell.
+    #[error("frame {sequence} is a duplicate or too old")]
     Repeated {
-        /// Its number.
         sequence: u64,
     },
-    /// Fragment numbers that contradict each other, the payload or the bounds.
+    /// The fragment fields are inconsistent or exceed the limits.
     #[error("fragment {fragment} of {fragments} with {payload} bytes does not fit a message of {length} bytes")]
     Fragment {
-        /// Its number.
         fragment: u32,
-        /// How many the header claims.
         fragments: u32,
-        /// Bytes of the message as the header claims.
         length: u32,
-        /// Bytes of the payload.
         payload: usize,
     },
-    /// A fragment whose predecessor did not come.
+    /// An earlier fragment of the message is missing.
     #[error("message {message} lost a fragment and is discarded")]
     Torn {
-        /// Its number.
         message: u64,
     },
-    /// A batch of Raft messages that ends inside one.
-    #[error("a batch of raft messages breaks off at byte {at} of {length}")]
+    #[error("a batch of Raft messages is truncated at byte {at} of {length}")]
     Batch {
-        /// Where the last whole message ends.
+        /// The end of the last complete message.
         at: usize,
-        /// Bytes of the batch.
         length: usize,
     },
-    /// A heartbeat with more to say than it may.
-    #[error("a heartbeat carries a hello of {hello} and a refusal of {refusal} bytes")]
+    #[error("a heartbeat is too large: its hello has {hello} bytes and its rejection reason {refusal}")]
     Heartbeat {
-        /// Bytes of the hello.
         hello: usize,
-        /// Bytes of the refusal.
         refusal: usize,
     },
-    /// Credit for more than was ever sent.
-    #[error("a peer acknowledges {received} bytes where {sent} were sent")]
+    #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
     Credit {
-        /// What it claims to have received.
         received: u64,
-        /// What was sent.
         sent: u64,
     },
-    /// Something other than a heartbeat from a peer whose hello was not accepted.
-    #[error("a frame came before the hello was accepted")]
+    /// A frame other than a heartbeat arrived before the peer's hello was accepted.
+    #[error("received a frame before the peer's hello was accepted")]
     Unwelcome,
 }
 
 impl LinkError {
-    /// A frame that is not taken is sent again by whoever needs it.
+    /// Returns the error class. Resending a rejected frame is up to the layer above.
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {

@@ -1,4 +1,4 @@
-//! What a link is told, what it asks for, and what there is to see of it.
+//! The inputs, outputs and statistics of a link.
 
 use std::time::Duration;
 
@@ -8,189 +8,163 @@ use super::envelope::{Fault, Header, Life, Method};
 use super::error::LinkError;
 use crate::id::{Boot, ShardId};
 
-/// What a link is told.
+/// An input to a link.
 #[derive(Debug)]
 pub enum Event {
-    /// Time has passed; at least every `LINK_HEARTBEAT`.
+    /// A timer tick. Must be sent at least every `LINK_HEARTBEAT`.
     Tick,
-    /// The transport has a fresh connection; what was on its way on an older one is lost.
+    /// The transport opened a new connection. Data in flight on the previous one is lost.
     Opened,
-    /// The connection has closed, and the peer's address refuses a new one: its process has ended.
+    /// The connection closed and the peer's address refuses new ones, so its process has exited.
     Gone,
-    /// What this node says about itself from now on.
+    /// Sets this node's hello.
     Hello(Bytes),
-    /// The answer to `Effect::Judge`.
+    /// The result of `Effect::Judge`.
     Judged {
-        /// The life that was judged.
+        /// The peer incarnation whose hello was validated.
         life: Life,
-        /// Accepted, or why not.
         verdict: Result<(), String>,
     },
-    /// A frame came.
+    /// A frame arrived.
     Frame {
-        /// Its header.
         header: Header,
-        /// Its payload.
         payload: Bytes,
     },
-    /// A Raft message is to be sent. It waits for `Flush`.
+    /// Queues a Raft message until the next `Flush`.
     Raft {
-        /// Its group.
         shard: ShardId,
-        /// Its bytes.
         message: Bytes,
-        /// Whether it travels ahead of bulk.
+        /// Whether to send it ahead of bulk data.
         control: bool,
     },
-    /// A call is to be made. It waits for `Flush`.
+    /// Queues a call until the next `Flush`.
     Call {
-        /// A number not used before by this node's process.
+        /// A call number that this process has not used before.
         call: u64,
-        /// What is asked.
         method: Method,
-        /// With what.
         body: Bytes,
-        /// When the caller gives up, on the link's clock.
+        /// The deadline on the link's clock.
         deadline: Duration,
     },
-    /// The outcome of a call that `Effect::Request` brought. It waits for `Flush`.
+    /// Queues the response to an `Effect::Request` until the next `Flush`.
     Answer {
-        /// The life of the peer that called.
+        /// The caller's incarnation.
         life: Life,
-        /// Its number.
         call: u64,
-        /// What came of it.
         outcome: Result<Bytes, Fault>,
     },
-    /// Ask the peer for a sign of life: [`Link::sign_of_life`] tells when it came.
+    /// Sends a heartbeat immediately. [`Link::sign_of_life`] shows when the peer has echoed it.
     Probe,
-    /// Send what is queued and has credit.
+    /// Sends as much queued data as the credit allows.
     Flush,
 }
 
-/// What a link asks for.
+/// An action or notification for the link's caller.
 #[derive(Debug)]
 pub enum Effect {
     /// Send a frame.
     Send {
-        /// Its encoded header.
         header: Bytes,
-        /// Its payload.
         payload: Bytes,
     },
-    /// Decide on the peer's hello and come back with `Event::Judged`.
+    /// Validate the peer's hello, then send `Event::Judged`.
     Judge {
-        /// The life it belongs to.
         life: Life,
-        /// What the peer says about itself.
         hello: Bytes,
     },
-    /// Raft messages came.
+    /// Raft messages arrived.
     Raft(Vec<(ShardId, Bytes)>),
-    /// The peer calls; come back with `Event::Answer`.
+    /// Handle the peer's call, then send `Event::Answer`.
     Request {
-        /// The peer's life.
         life: Life,
-        /// Its number for the call.
         call: u64,
-        /// What it asks.
         method: Method,
-        /// With what.
         body: Bytes,
     },
-    /// A call of this node has its outcome.
+    /// An outgoing call completed.
     Answered {
-        /// Its number.
         call: u64,
-        /// What came of it.
         outcome: Result<Bytes, CallFailure>,
     },
-    /// The link's state is another.
+    /// The link state changed.
     Changed(State),
-    /// The peer's process is another than before.
+    /// The peer's process restarted.
     Restarted(Boot),
-    /// The peer may lead nothing any more: it is gone, silent, or a new process.
+    /// The first stage of failure detection: the peer has exited, restarted or been briefly silent, so it may no longer lead any group.
     Doubted,
-    /// Nothing was heard for too long: drop the connection, so that a fresh one can be made.
+    /// The peer has been silent for too long. Close the connection so that a new one can be opened.
     Reconnect,
-    /// A Raft message was dropped for want of room or of a peer.
+    /// A Raft message was dropped because the queue is full or the peer is not connected.
     Dropped {
-        /// Its group.
         shard: ShardId,
     },
-    /// A frame was not taken.
+    /// A received frame was rejected.
     Rejected(LinkError),
 }
 
-/// Why a call has no answer.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallFailure {
-    /// The request never left this node.
+    /// The request was never sent.
     Unreachable,
-    /// The request left; whether it was carried out is not known.
+    /// The request was sent, and may or may not have been executed.
     Unknown,
-    /// Too many calls wait, or the queue is full; the request never left.
+    /// Too many calls are pending or the queue is full. The request was never sent.
     Overloaded,
     /// The body is longer than `MESSAGE_BYTES_MAX`.
     TooLarge,
-    /// The peer answered with a fault.
+    /// The peer responded with an error.
     Fault(Fault),
 }
 
-/// How a link stands.
+/// The connection state of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Nothing was heard yet, or the hellos are under way.
+    /// Nothing has been received yet, or the handshake is in progress.
     Connecting,
     /// Both ends accepted each other.
     Connected,
-    /// Silent for longer than `LINK_SUSPECT_AFTER`, or gone.
+    /// The second stage of failure detection: the peer has exited or been silent for longer than `LINK_SUSPECT_AFTER`.
     Suspected,
-    /// One end did not accept the other's hello.
+    /// One end rejected the other's hello.
     Refused {
-        /// Whether it was this end that refused.
         by_us: bool,
-        /// Why.
         reason: String,
     },
 }
 
-/// What a link counts, since it was started.
+/// Counters since the link was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Frames sent.
     pub frames_sent: u64,
     /// Payload bytes sent.
     pub bytes_sent: u64,
-    /// Frames taken.
     pub frames_received: u64,
-    /// Payload bytes taken.
+    /// Payload bytes received.
     pub bytes_received: u64,
-    /// Frames not taken: damaged, repeated, of an earlier life, unwelcome.
+    /// Frames that were malformed, duplicated, stale, or received before the handshake.
     pub rejected: u64,
-    /// Raft messages and faults dropped before they left.
+    /// Raft messages and faults that were dropped before sending.
     pub dropped: u64,
-    /// Bytes the peer sent that never came.
+    /// Bytes that the peer sent but that never arrived.
     pub lost_bytes: u64,
     /// Messages that lost a fragment.
     pub torn: u64,
 }
 
-/// What there is to see of a link.
+/// A snapshot of a link's state and statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// How it stands.
     pub state: State,
-    /// The peer's life, once heard.
+    /// The peer's incarnation, if known.
     pub life: Option<Life>,
-    /// Bulk bytes sent and not yet taken off by the peer; at most `LINK_CREDIT_BYTES`.
+    /// Bulk bytes that the peer has not acknowledged. At most `LINK_CREDIT_BYTES`.
     pub outstanding: u64,
-    /// Bytes that wait for credit or for a flush.
+    /// Bytes waiting for credit or for a flush.
     pub queued: usize,
-    /// Calls of this node that wait for an answer.
+    /// Outgoing calls waiting for a response.
     pub calls: usize,
-    /// The last measured time of a heartbeat there and back.
+    /// The last measured heartbeat round-trip time.
     pub round_trip: Option<Duration>,
-    /// What was counted.
     pub counters: Counters,
 }

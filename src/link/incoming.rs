@@ -1,5 +1,4 @@
-//! What arrives on a link: each frame at most once, fragments put together, credit counted. It does not know what the
-//! messages mean.
+//! The receiving half of a link: deduplicates frames, reassembles fragments and accounts for credit. It does not interpret messages.
 
 use bytes::Bytes;
 
@@ -7,10 +6,10 @@ use super::envelope::{Header, Kind, Lane};
 use super::error::LinkError;
 use crate::id::ShardId;
 
-/// How far a frame may arrive behind a newer one; older ones cannot be told from repeats.
+/// The reordering window, in frames. An older frame cannot be distinguished from a duplicate.
 const WINDOW: u64 = 128;
 
-/// A message whose last fragment has not come.
+/// A partially reassembled message.
 #[derive(Debug)]
 struct Partial {
     message: u64,
@@ -18,39 +17,39 @@ struct Partial {
     buffer: Vec<u8>,
 }
 
-/// The receiving half of one life of the peer.
+/// The receive state for one incarnation of the peer.
 ///
-/// Invariant: at most one partial message per stream (Raft, calls), each at most `MESSAGE_BYTES_MAX`, so a peer makes
-/// this node hold at most twice that.
+/// Invariant: there is at most one partial message per stream (Raft and calls), each at most `MESSAGE_BYTES_MAX`. A peer can therefore make
+/// this node buffer at most twice that.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    /// The highest sequence seen, and which of the `WINDOW` up to it were.
+    /// The highest sequence number received. `seen` is a bitmap of the `WINDOW` frames up to it.
     pub(super) highest: u64,
     seen: u128,
-    /// Bytes taken off each lane, in the sender's count.
+    /// The bytes received in each priority class, by the sender's count.
     pub(super) received: [u64; 2],
-    /// What the heartbeat before said had been sent by then.
+    /// The bytes sent according to the previous heartbeat.
     promised: [u64; 2],
-    /// The sequences of that heartbeat, and of the one before it.
+    /// The sequence number of the previous heartbeat. `judged` is that of the one before it.
     heartbeat: u64,
     judged: u64,
-    /// Frames that came: those between the two, and those behind the later one. What comes from before both was judged
-    /// lost already; counted here it would hide a later loss.
+    /// The number of frames received between those two heartbeats, and after the later one. Older frames were already declared lost, and
+    /// counting them would hide a later loss.
     came: [u64; 2],
-    /// Up to which sequence some frame had not come by the heartbeat after the one that it was sent before.
+    /// Some frame up to this sequence number was lost: it had not arrived by the second heartbeat sent after it.
     pub(super) missed: u64,
     partials: [Option<Partial>; 2],
-    /// Bytes that the sender charged and that never came.
+    /// Bytes that the sender charged but that never arrived.
     pub(super) lost: u64,
     /// Messages that lost a fragment.
     pub(super) torn: u64,
 }
 
 impl Incoming {
-    /// Refuses a frame that came before.
+    /// Records a frame's sequence number. Fails if the frame is a duplicate.
     pub(super) fn admit(&mut self, sequence: u64) -> Result<(), LinkError> {
         if self.highest == 0 {
-            // What a life sent before it was met is nobody's loss.
+            // Frames sent before the first one received do not count as lost.
             self.heartbeat = sequence.saturating_sub(1);
             self.judged = self.heartbeat;
         }
@@ -77,13 +76,13 @@ impl Incoming {
         Ok(())
     }
 
-    /// Counts a frame of a lane: what the sender charged up to it has come, or is overtaken.
+    /// Advances the received count of a priority class to the frame's sent count, which also covers frames that it overtook.
     pub(super) fn count(&mut self, lane: Lane, sent: [u64; 2]) {
         let lane = lane as usize;
         self.received[lane] = self.received[lane].max(sent[lane]);
     }
 
-    /// Forgives what was lost: all that was sent before the heartbeat before this one has come by now or never will.
+    /// Detects losses and restores their credit. Anything sent before the previous heartbeat that has not arrived counts as lost.
     pub(super) fn heartbeat(&mut self, sequence: u64, sent: [u64; 2]) {
         if sequence <= self.heartbeat {
             return;
@@ -104,14 +103,14 @@ impl Incoming {
         self.promised = sent;
     }
 
-    /// Frames that came though they were sent behind this one.
+    /// Returns the number of received frames that were sent after `sequence`.
     fn overtaking(&self, sequence: u64) -> u64 {
         let behind = self.highest.saturating_sub(sequence);
         let newer = if behind < WINDOW { self.seen & ((1 << behind) - 1) } else { self.seen };
         u64::from(newer.count_ones())
     }
 
-    /// Takes one fragment; the message, once it is whole.
+    /// Adds a fragment, and returns the message once it is complete.
     pub(super) fn assemble(&mut self, header: &Header, payload: Bytes) -> Result<Option<Bytes>, LinkError> {
         header.check(payload.len())?;
         if header.fragments == 1 {
@@ -142,7 +141,7 @@ impl Incoming {
         Ok(None)
     }
 
-    /// Gives up messages that are not whole: the connection they came on is gone.
+    /// Discards partial messages after their connection has closed.
     pub(super) fn forget_partials(&mut self) {
         for partial in &mut self.partials {
             self.torn += u64::from(partial.take().is_some());
@@ -150,7 +149,7 @@ impl Incoming {
     }
 }
 
-/// Cuts a batch of Raft messages without copying them.
+/// Splits a batch of Raft messages without copying.
 pub(super) fn split_batch(batch: &Bytes) -> Result<Vec<(ShardId, Bytes)>, LinkError> {
     let mut messages = Vec::new();
     let mut at = 0;

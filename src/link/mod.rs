@@ -1,21 +1,19 @@
-//! One end of the link between two nodes: events in, effects out.
+//! One end of the link between two nodes, as a state machine without I/O.
 //!
-//! A link makes of a transport that may drop, repeat and reorder frames, and that never says when it fails, what the
-//! rest of the node needs: Raft messages at most once, calls with an outcome, and an honest word on whether the peer is
-//! there. It keeps these rules:
+//! The transport may drop, duplicate and reorder frames, and does not report failures. On top of it, a link provides at-most-once delivery
+//! of Raft messages, calls that always get an outcome, and failure detection. It guarantees:
 //!
-//! - nothing but heartbeats moves before both ends accepted the other's hello, nor while the peer is suspected;
-//! - each lane has at most its credit on its way, so a peer that stops makes nobody grow;
-//! - every queue is bounded; what finds no room is dropped and counted (Raft sends it again) or fails (calls);
-//! - an end that starts anew, with its process or alone, is a new life: nothing of an earlier one is taken. Lives are numbered by the
-//!   clock, which may have gone back: once a life is silent for too long, any other is heard.
+//! - Only heartbeats are sent until both ends have accepted each other's hello, and while the peer is suspected.
+//! - Each priority class has credit-based flow control, so a stalled peer cannot cause unbounded memory use.
+//! - Every queue is bounded. On overflow, Raft messages are dropped and counted (Raft resends them), and calls fail.
+//! - When an end restarts, with or without its process, it gets a new incarnation, and frames of earlier incarnations are rejected.
+//!   Incarnations derive from the clock, which may go backwards, so any incarnation is accepted once the current one is suspected.
 //!
-//! Lost frames take their credit with them. A heartbeat says what was sent; what had been sent by the heartbeat before
-//! and did not come by then is forgiven, both ends learn of it, and calls that may have been in it fail with an unknown
-//! outcome.
+//! A lost frame would leak its credit. Each heartbeat therefore carries the total sent. Data that was sent before the previous heartbeat
+//! and still has not arrived is declared lost, and its credit is restored. Both ends learn of the loss, and calls that may be affected fail
+//! with an unknown outcome.
 //!
-//! The room does not know what a hello says, what a message means, how a frame travels, nor what time it is: the caller
-//! tells it with every event.
+//! This module does not interpret hellos or messages, transmit frames or read the clock. The caller passes the time with every event.
 
 mod envelope;
 mod error;
@@ -42,7 +40,7 @@ use crate::limits::{
     LINK_HEARTBEAT, LINK_SUSPECT_AFTER, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX,
 };
 
-/// What this end thinks of the peer's hello.
+/// The result of validating a hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
     Pending,
@@ -50,42 +48,41 @@ enum Verdict {
     Refused(String),
 }
 
-/// All that is known of one life of the peer.
+/// The state of one incarnation of the peer.
 #[derive(Debug)]
 struct Peer {
     life: Life,
     hello: Option<Bytes>,
     verdict: Verdict,
-    /// What the peer thinks of our hello.
+    /// The peer's verdict on this node's hello.
     welcome: Verdict,
     incoming: Incoming,
-    /// Its calls that this node has not answered.
+    /// The peer's calls that this node has not responded to yet.
     serving: BTreeSet<u64>,
-    /// The `at` of its last heartbeat and when it came.
+    /// The `at` field of the peer's last heartbeat, and the time it arrived.
     echo: Option<(u64, Duration)>,
-    /// Up to which of this end's frames it says that some never came.
+    /// The peer reports that some of this end's frames up to this sequence number were lost.
     missed: u64,
 }
 
-/// A call of this node that has no outcome.
+/// An outgoing call that has no outcome yet.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     deadline: Duration,
-    /// Once its request left, or the first part of it.
+    /// Set once the first fragment of the request is sent.
     left: Option<Departure>,
 }
 
-/// Where both ends were when a request left. Its frames are not older than `sequence`, and those of its answer are newer
-/// than `heard`.
+/// The sequence numbers of both ends when a request was sent. The request's frames are at or after `sequence`, and the response's frames
+/// are after `heard`.
 #[derive(Clone, Copy, Debug)]
 struct Departure {
-    /// This end's frame that carried it.
+    /// The frame that carried the start of the request.
     sequence: u64,
-    /// The peer's newest frame that had come.
+    /// The newest frame received from the peer at that time.
     heard: u64,
 }
 
-/// One end of a link.
 #[derive(Debug)]
 pub struct Link {
     node: NodeId,
@@ -94,7 +91,7 @@ pub struct Link {
     hello: Bytes,
     now: Duration,
     heard: Duration,
-    /// The ticks since then, added up. A late one counts as one in time, so a pause of this node is not held against the peer.
+    /// The time since the last frame, summed over ticks. A late tick counts as a punctual one, so a local pause is not blamed on the peer.
     silence: Duration,
     ticked: Duration,
     heartbeat: Duration,
@@ -103,26 +100,26 @@ pub struct Link {
     state: State,
     peer: Option<Peer>,
     outgoing: Outgoing,
-    /// The last flush left something for want of credit.
+    /// Whether the last flush left data queued for lack of credit.
     starved: bool,
-    /// What the last header said this end had received.
+    /// The received byte counts in the last header sent.
     told: [u64; 2],
     calls: BTreeMap<u64, Waiting>,
     round_trip: Option<Duration>,
-    /// When the latest of this end's heartbeats left that the peer has answered.
+    /// The send time of the latest heartbeat that the peer has echoed.
     answered: Duration,
     counters: Counters,
     lost_before: (u64, u64),
 }
 
 impl Link {
-    /// A link of `node` to `peer` in this `life`, at rest; `hello` is what the node says about itself. Each lane may have
-    /// `credit_bytes` on its way: `LINK_CREDIT_BYTES`, and the same on both ends.
+    /// Creates an idle link from `node` to `peer` with incarnation `life` and this node's `hello`. `credit_bytes` limits the bytes in
+    /// flight per priority class. It is normally `LINK_CREDIT_BYTES`, and must be the same on both ends.
     #[must_use]
     pub fn new(node: NodeId, peer: NodeId, life: Life, hello: Bytes, credit_bytes: usize) -> Self {
-        assert!(credit_bytes >= 2 * (FRAME_BYTES_MAX + FRAME_OVERHEAD_BYTES), "half of the credit holds a frame");
-        assert!(node != peer, "a node has no link to itself");
-        assert!(life.boot != Boot(0), "zero stands for a life not heard of");
+        assert!(credit_bytes >= 2 * (FRAME_BYTES_MAX + FRAME_OVERHEAD_BYTES), "half of the credit must fit a frame");
+        assert!(node != peer, "a node cannot link to itself");
+        assert!(life.boot != Boot(0), "boot 0 is reserved for an unknown incarnation");
         Self {
             node,
             peer_node: peer,
@@ -148,7 +145,7 @@ impl Link {
         }
     }
 
-    /// Takes one event at `now`, the time since any fixed start; a `now` before an earlier one counts as that.
+    /// Handles one event. `now` is the time since any fixed origin, and is clamped so that it never decreases.
     pub fn step(&mut self, now: Duration, event: Event, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         match event {
@@ -190,34 +187,32 @@ impl Link {
             Event::Probe => self.send_heartbeat(effects),
             Event::Flush => self.pump(effects),
         }
-        assert!(self.calls.len() <= CALLS_WAITING_MAX, "calls are refused above their bound");
+        assert!(self.calls.len() <= CALLS_WAITING_MAX, "the number of pending calls exceeds its limit");
     }
 
-    /// How it stands.
     #[must_use]
     pub const fn state(&self) -> &State {
         &self.state
     }
 
-    /// The peer's life, and when the latest of this end's heartbeats left that it has answered.
+    /// Returns the peer's incarnation, and the send time of the latest heartbeat that it has echoed.
     #[must_use]
     pub fn sign_of_life(&self) -> Option<(Life, Duration)> {
         self.peer.as_ref().map(|peer| (peer.life, self.answered))
     }
 
-    /// Bytes that wait for credit or for a flush.
+    /// Returns the bytes waiting for credit or for a flush.
     #[must_use]
     pub const fn queued(&self) -> usize {
         self.outgoing.queued()
     }
 
-    /// Whether the last flush left something for want of credit; it leaves by itself once credit comes.
+    /// Returns whether the last flush left data queued for lack of credit. It is sent automatically once credit arrives.
     #[must_use]
     pub const fn is_starved(&self) -> bool {
         self.starved
     }
 
-    /// What there is to see.
     #[must_use]
     pub fn report(&self) -> Report {
         let mut counters = self.counters;
@@ -294,7 +289,7 @@ impl Link {
         Ok(())
     }
 
-    /// Makes sure that `life` is the peer's current one.
+    /// Switches to the peer's incarnation `life` if it is new, or returns an error if it is stale.
     fn meet(&mut self, life: Life, effects: &mut Vec<Effect>) -> Result<(), LinkError> {
         let known = self.peer.as_ref().map(|peer| peer.life);
         if known == Some(life) {
@@ -337,7 +332,7 @@ impl Link {
         peer.incoming.heartbeat(header.sequence, header.sent);
         peer.echo = Some((heartbeat.at, now));
         if ours {
-            // Nobody can miss what was not sent; believed, it would fail all calls to come.
+            // Clamp to what was actually sent. A bogus value would otherwise fail all future calls.
             peer.missed = peer.missed.max(heartbeat.missed.min(self.sequence));
             peer.welcome = match (heartbeat.accepted, heartbeat.refusal.is_empty()) {
                 (true, _) => Verdict::Accepted,
@@ -362,7 +357,7 @@ impl Link {
         Ok(())
     }
 
-    /// Whoever waits for a request or an answer that may be among the lost frames is told now, not at the deadline.
+    /// Fails the calls whose request or response may have been lost, instead of waiting for their deadlines.
     fn fail_lost_calls(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let (of_ours, of_theirs) = (peer.missed, peer.incoming.missed);
@@ -400,15 +395,15 @@ impl Link {
                 let code = FaultCode::try_from(header.code)?;
                 self.answered(header.call, Err(CallFailure::Fault(Fault { code, detail: body })), effects);
             }
-            Kind::Heartbeat | Kind::Grant => unreachable!("neither is a message"),
+            Kind::Heartbeat | Kind::Grant => unreachable!("heartbeats and grants are handled by the caller"),
         }
         Ok(())
     }
 
-    /// A message that can never be whole: whoever waits for its outcome is told.
+    /// Handles a message that lost a fragment, by failing the call that it belongs to.
     fn tear(&mut self, header: &Header, effects: &mut Vec<Effect>) {
         match header.kind {
-            // A link that is down has failed the peer's calls already, and nothing that is queued leaves it.
+            // If the link is down, the peer's calls have already failed and nothing queued would be sent.
             Kind::Request if self.state == State::Connected => {
                 self.queue_fault(header.call, Fault::of(FaultCode::Unanswered));
                 self.pump(effects);
@@ -477,7 +472,7 @@ impl Link {
             return;
         }
         let before = self.calls.insert(call, Waiting { deadline, left: None });
-        assert!(before.is_none(), "a call's number is its own");
+        assert!(before.is_none(), "call numbers must be unique");
     }
 
     fn answered(&mut self, call: u64, outcome: Result<Bytes, CallFailure>, effects: &mut Vec<Effect>) {
@@ -507,7 +502,7 @@ impl Link {
         }
     }
 
-    /// Brings the state in line with what is known.
+    /// Updates the link state from both handshake verdicts.
     fn settle(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let refused = |by_us, reason: &String| State::Refused { by_us, reason: reason.clone() };
@@ -531,7 +526,7 @@ impl Link {
         effects.push(Effect::Changed(state));
     }
 
-    /// Nothing queued will leave, and no call of this node will be answered.
+    /// Drops all queued data and fails all pending calls.
     fn fail_everything(&mut self, effects: &mut Vec<Effect>) {
         let (dropped, unsent) = self.outgoing.clear();
         self.counters.dropped += dropped;
@@ -551,7 +546,7 @@ impl Link {
         self.starved = self.outgoing.queued() > 0;
     }
 
-    /// Grants credit that no other frame has carried back yet, once it is worth a frame.
+    /// Sends a credit grant once half of the credit is owed and no other frame has returned it.
     fn grant(&mut self, effects: &mut Vec<Effect>) {
         let Some(peer) = &self.peer else { return };
         let received = peer.incoming.received;
@@ -612,13 +607,13 @@ impl Link {
     }
 }
 
-/// A frame that takes no credit.
+/// Creates a frame that consumes no credit.
 fn bare(kind: Kind, payload: Bytes) -> Cut {
     let length = u32::try_from(payload.len()).expect("a heartbeat is small");
     Cut { lane: Lane::Control, kind, code: 0, call: 0, message: 0, fragment: 0, fragments: 1, length, payload }
 }
 
-/// At most `REFUSAL_BYTES_MAX` of a reason, and never none: an empty one would read as no refusal.
+/// Truncates a rejection reason to `REFUSAL_BYTES_MAX`. Never returns an empty string, which would mean no rejection.
 fn shortened(mut reason: String) -> String {
     if reason.is_empty() {
         return "no reason given".to_owned();

@@ -1,8 +1,8 @@
-//! What leaves on a link: two lanes of queues with bounds, cut into frames, each frame paid for with credit. It does
-//! not know when a link is up.
+//! The sending half of a link: bounded queues for two priority classes, split into frames under credit-based flow control. It does not
+//! track the connection state.
 //!
-//! Credit is counted, not passed: the sender counts the bytes it ever charged, the receiver those it ever took off,
-//! and both travel in every header. What is outstanding is the difference, so a lost grant is made good by the next.
+//! Credit uses cumulative counters. The sender counts all bytes it has charged, the receiver counts all bytes it has received, and every
+//! header carries both. The difference is the amount in flight, so the next grant makes up for a lost one.
 
 use std::collections::VecDeque;
 
@@ -15,10 +15,10 @@ use crate::limits::{
     FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, LINK_CONTROL_QUEUE_MAX, LINK_LETTERS_MAX, LINK_QUEUE_BYTES_MAX,
 };
 
-/// Shard and length before each Raft message of a batch.
+/// The size of the shard id and length that precede each Raft message in a batch.
 pub(super) const RAFT_PREFIX_BYTES: usize = 8;
 
-/// A frame ready to go, but for what only the link knows.
+/// An outgoing frame, without the header fields that the link fills in.
 #[derive(Debug)]
 pub(super) struct Cut {
     pub(super) lane: Lane,
@@ -32,7 +32,7 @@ pub(super) struct Cut {
     pub(super) payload: Bytes,
 }
 
-/// A request, an answer or a fault.
+/// A request, response or fault.
 #[derive(Debug)]
 pub(super) struct Letter {
     pub(super) kind: Kind,
@@ -41,17 +41,17 @@ pub(super) struct Letter {
     pub(super) body: Bytes,
 }
 
-/// How far the front of a queue has been sent.
+/// The send progress of the message at the front of a queue.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     message: u64,
     fragment: u32,
 }
 
-/// The sending half of one life of this end.
+/// The send state of one incarnation of this end.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// What each lane may have on its way.
+    /// The maximum bytes in flight per priority class.
     pub(super) credit_bytes: u64,
     control: VecDeque<(ShardId, Bytes)>,
     control_bytes: usize,
@@ -62,7 +62,7 @@ pub(super) struct Outgoing {
     bulk_bytes: usize,
     letters_next: bool,
     messages: u64,
-    /// Bytes charged to each lane, and how many of them the peer has taken off.
+    /// The total bytes charged to each priority class. `acknowledged` is how many the peer has received.
     pub(super) sent: [u64; 2],
     acknowledged: [u64; 2],
 }
@@ -72,7 +72,7 @@ impl Outgoing {
         Self { credit_bytes: credit_bytes as u64, ..Self::default() }
     }
 
-    /// Queues a Raft message; `false` if there is no room and it is dropped. One too big for a frame is never control.
+    /// Queues a Raft message, or drops it and returns `false` if the queue is full. A message larger than one frame is always sent as bulk.
     pub(super) fn raft(&mut self, shard: ShardId, message: Bytes, control: bool) -> bool {
         let bytes = RAFT_PREFIX_BYTES + message.len();
         if control && bytes <= FRAME_BYTES_MAX {
@@ -91,8 +91,8 @@ impl Outgoing {
         true
     }
 
-    /// Queues a letter; `false` if there is no room. Faults are counted, not weighed: where an answer finds no room its
-    /// fault still does.
+    /// Queues a request, response or fault. Returns `false` if the queue is full. Faults are limited by count instead of bytes, so a fault
+    /// still fits when its response did not.
     pub(super) fn letter(&mut self, letter: Letter) -> bool {
         let bytes = FRAME_OVERHEAD_BYTES + letter.body.len();
         let full = if letter.kind == Kind::Fault {
@@ -108,19 +108,19 @@ impl Outgoing {
         true
     }
 
-    /// Takes back a request of which nothing has left; `false` if it is gone or on its way.
+    /// Removes a request from the queue. Returns `false` if any part of it has been sent.
     pub(super) fn take_back(&mut self, call: u64) -> bool {
         let begun = usize::from(self.letter_progress.is_some());
         let mut letters = self.letters.iter().enumerate().skip(begun);
         let Some((at, _)) = letters.find(|(_, letter)| letter.kind == Kind::Request && letter.call == call) else {
             return false;
         };
-        let letter = self.letters.remove(at).expect("its position was just found");
+        let letter = self.letters.remove(at).expect("the index was just found");
         self.bulk_bytes -= FRAME_OVERHEAD_BYTES + letter.body.len();
         true
     }
 
-    /// Empties the queues: how many Raft messages are dropped, and the calls whose request was still whole in there.
+    /// Clears the queues. Returns the number of dropped Raft messages, and the calls whose request was entirely unsent.
     pub(super) fn clear(&mut self) -> (u64, Vec<u64>) {
         let dropped = self.control.len() + self.raft.len();
         let begun = usize::from(self.letter_progress.is_some());
@@ -134,7 +134,7 @@ impl Outgoing {
         (dropped as u64, unsent)
     }
 
-    /// Takes the peer's count of what it took off each lane.
+    /// Records the peer's received byte counts.
     pub(super) fn acknowledge(&mut self, received: [u64; 2]) -> Result<(), LinkError> {
         for (&received, &sent) in received.iter().zip(&self.sent) {
             if received > sent {
@@ -147,23 +147,23 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Nothing sent so far will be acknowledged any more, or need be: the peer or the connection is another.
+    /// Treats everything sent so far as acknowledged, after the peer or the connection has changed.
     pub(super) fn forgive(&mut self) {
         self.acknowledged = self.sent;
     }
 
-    /// Bytes on their way in a lane.
+    /// Returns the bytes in flight in a priority class.
     pub(super) const fn outstanding(&self, lane: Lane) -> u64 {
         self.sent[lane as usize] - self.acknowledged[lane as usize]
     }
 
-    /// Bytes that wait.
+    /// Returns the queued bytes.
     pub(super) const fn queued(&self) -> usize {
         self.control_bytes + self.bulk_bytes
     }
 
-    /// The next frame that has credit, control first. Of bulk the two streams go in turn; one that waits for credit
-    /// keeps its turn, so that the small frames of the other cannot starve it.
+    /// Returns the next frame that has credit, control frames first. The two bulk streams alternate. A stream that is waiting for credit is
+    /// not skipped, so the other's small frames cannot starve it.
     pub(super) fn next(&mut self) -> Option<Cut> {
         if let Some(cut) = self.next_control() {
             return Some(cut);
@@ -217,12 +217,12 @@ impl Outgoing {
     }
 
     fn whole_batch(&mut self, lane: Lane, payload: Bytes) -> Cut {
-        let length = u32::try_from(payload.len()).expect("a batch fits a frame");
+        let length = u32::try_from(payload.len()).expect("a batch fits in a frame");
         let message = self.number();
         Cut { lane, kind: Kind::Raft, code: 0, call: 0, message, fragment: 0, fragments: 1, length, payload }
     }
 
-    /// A part of a Raft message that is longer than a frame.
+    /// Returns the next fragment of a Raft message that is larger than a frame.
     fn raft_fragment(&mut self) -> Option<Cut> {
         let (shard, message) = self.raft.front()?.clone();
         let length = RAFT_PREFIX_BYTES + message.len();
@@ -241,14 +241,14 @@ impl Outgoing {
             message.slice(from - RAFT_PREFIX_BYTES..through - RAFT_PREFIX_BYTES)
         };
         let number = self.raft_progress.map_or_else(|| self.number(), |progress| progress.message);
-        let fragments = u32::try_from(fragments_of(length)).expect("a message is bounded");
+        let fragments = u32::try_from(fragments_of(length)).expect("the message size is limited");
         self.raft_progress = Some(Progress { message: number, fragment: fragment + 1 });
         if fragment + 1 == fragments {
             self.raft_progress = None;
             self.raft.pop_front();
             self.bulk_bytes -= length;
         }
-        let length = u32::try_from(length).expect("a message is bounded");
+        let length = u32::try_from(length).expect("the message size is limited");
         let (lane, kind) = (Lane::Bulk, Kind::Raft);
         Some(Cut { lane, kind, code: 0, call: 0, message: number, fragment, fragments, length, payload })
     }
@@ -263,8 +263,8 @@ impl Outgoing {
             return None;
         }
         let message = self.letter_progress.map_or_else(|| self.number(), |progress| progress.message);
-        let fragments = u32::try_from(fragments_of(body.len())).expect("a message is bounded");
-        let length = u32::try_from(body.len()).expect("a message is bounded");
+        let fragments = u32::try_from(fragments_of(body.len())).expect("the message size is limited");
+        let length = u32::try_from(body.len()).expect("the message size is limited");
         self.letter_progress = Some(Progress { message, fragment: fragment + 1 });
         if fragment + 1 == fragments {
             self.letter_progress = None;
@@ -276,7 +276,7 @@ impl Outgoing {
     }
 }
 
-/// How many messages from the front fit one frame, and their bytes with prefixes.
+/// Returns how many messages from the front of the queue fit in one frame, and their size including prefixes.
 fn fitting(queue: &VecDeque<(ShardId, Bytes)>) -> (usize, usize) {
     let (mut count, mut bytes) = (0, 0);
     for (_, message) in queue {
@@ -300,5 +300,5 @@ fn pack(queue: &mut VecDeque<(ShardId, Bytes)>, count: usize, bytes: usize) -> B
 
 fn prefix(into: &mut Vec<u8>, shard: ShardId, message: &Bytes) {
     into.extend_from_slice(&shard.0.to_le_bytes());
-    into.extend_from_slice(&u32::try_from(message.len()).expect("a message is bounded").to_le_bytes());
+    into.extend_from_slice(&u32::try_from(message.len()).expect("the message size is limited").to_le_bytes());
 }

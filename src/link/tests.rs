@@ -1,4 +1,4 @@
-//! Two links over a network that loses, repeats and reorders.
+//! Tests of two link ends over a network that drops, duplicates and reorders frames.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ struct End {
     events: Vec<State>,
     restarts: usize,
     doubts: usize,
-    /// Raft messages that came, by the number they start with, and how often.
+    /// The delivery count of each Raft message, keyed by the number it starts with.
     came: BTreeMap<u64, usize>,
     outcomes: BTreeMap<u64, Result<Bytes, CallFailure>>,
     dropped: usize,
@@ -70,7 +70,7 @@ impl World {
     fn step(&mut self, at: usize, event: Event) {
         let mut effects = vec![];
         self.ends[at].link.step(self.now, event, &mut effects);
-        // What an effect brings about comes after all effects of the step, as frames leave in the order of their numbers.
+        // Handle follow-up events after all effects of this step, so frames are sent in sequence order.
         let mut later = vec![];
         for effect in effects {
             match effect {
@@ -83,7 +83,7 @@ impl World {
                 Effect::Raft(messages) => {
                     for (_, bytes) in messages {
                         let number = u64::from_le_bytes(bytes[..8].try_into().unwrap());
-                        assert_eq!(bytes, message(number, bytes.len()), "a payload was mixed up");
+                        assert_eq!(bytes, message(number, bytes.len()), "a payload was corrupted");
                         *self.ends[at].came.entry(number).or_default() += 1;
                     }
                 }
@@ -109,7 +109,7 @@ impl World {
                     later.extend([Event::Answer { life, call, outcome }, Event::Flush]);
                 }
                 Effect::Answered { call, outcome } => {
-                    assert!(self.ends[at].outcomes.insert(call, outcome).is_none(), "a call was answered twice");
+                    assert!(self.ends[at].outcomes.insert(call, outcome).is_none(), "a call completed twice");
                 }
                 Effect::Changed(state) => self.ends[at].events.push(state),
                 Effect::Restarted(_) => self.ends[at].restarts += 1,
@@ -127,7 +127,7 @@ impl World {
         assert!(link.queued() <= 2 * LINK_QUEUE_BYTES_MAX);
     }
 
-    /// Carries what is on the wires, and what that brings, as the faults will have it.
+    /// Delivers frames with the configured faults until none are in flight.
     fn carry(&mut self) {
         for _ in 0..10_000 {
             let to = usize::from(!self.wires[1].is_empty() && (self.wires[0].is_empty() || self.chance(50)));
@@ -147,7 +147,7 @@ impl World {
             let header = Header::decode(&header).unwrap();
             self.step(to, Event::Frame { header, payload });
         }
-        panic!("the links never come to rest");
+        panic!("the links never become idle");
     }
 
     fn pass(&mut self, time: Duration) {
@@ -184,7 +184,7 @@ fn connected() -> World {
 }
 
 #[test]
-fn two_links_greet_each_other_and_batch_what_they_send() {
+fn two_links_complete_the_handshake_and_batch_messages() {
     let mut world = connected();
     for number in 0..50 {
         world.raft(0, number, 100, true);
@@ -196,7 +196,7 @@ fn two_links_greet_each_other_and_batch_what_they_send() {
 }
 
 #[test]
-fn nothing_passes_before_the_hello_is_accepted() {
+fn nothing_is_delivered_before_the_hello_is_accepted() {
     let mut world = World::new(1, CALM);
     world.refuse = true;
     world.pass(Duration::from_secs(1));
@@ -208,11 +208,11 @@ fn nothing_passes_before_the_hello_is_accepted() {
     assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unreachable));
     world.refuse = false;
     world.pass(Duration::from_secs(1));
-    assert!(world.connected(), "a refusal is not for ever");
+    assert!(world.connected(), "a rejected peer can be accepted later");
 }
 
 #[test]
-fn the_refused_end_learns_why() {
+fn the_rejected_end_learns_the_reason() {
     let mut world = World::new(1, CALM);
     world.step(0, Event::Tick);
     world.carry();
@@ -225,7 +225,7 @@ fn the_refused_end_learns_why() {
 }
 
 #[test]
-fn a_silent_peer_is_doubted_once_before_it_is_suspected() {
+fn a_silent_peer_is_reported_unresponsive_once_before_it_is_suspected() {
     let mut world = connected();
     world.pass(10 * LINK_SUSPECT_AFTER);
     assert_eq!(world.ends[0].doubts, 0);
@@ -237,7 +237,7 @@ fn a_silent_peer_is_doubted_once_before_it_is_suspected() {
 }
 
 #[test]
-fn a_peer_that_is_said_to_be_gone_is_suspected_at_once_and_until_it_is_heard() {
+fn an_exited_peer_is_suspected_immediately_and_until_it_responds() {
     let mut world = connected();
     world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
     world.step(0, Event::Gone);
@@ -248,7 +248,7 @@ fn a_peer_that_is_said_to_be_gone_is_suspected_at_once_and_until_it_is_heard() {
 }
 
 #[test]
-fn a_silent_peer_is_suspected_and_costs_nothing() {
+fn a_silent_peer_is_suspected_and_its_queues_are_dropped() {
     let mut world = connected();
     world.faults.lose = 100;
     for number in 0..100 {
@@ -265,7 +265,7 @@ fn a_silent_peer_is_suspected_and_costs_nothing() {
     let before = world.ends[0].link.report().counters.bytes_sent;
     world.raft(0, 200, 200_000, false);
     world.pass(Duration::from_secs(10));
-    assert!(world.ends[0].link.report().counters.bytes_sent - before < 20_000, "only heartbeats go to a suspect");
+    assert!(world.ends[0].link.report().counters.bytes_sent - before < 20_000, "a suspected peer must get only heartbeats");
     world.faults = CALM;
     world.pass(Duration::from_secs(1));
     assert!(world.connected());
@@ -276,7 +276,7 @@ fn a_silent_peer_is_suspected_and_costs_nothing() {
 }
 
 #[test]
-fn a_call_whose_request_or_answer_is_lost_fails_long_before_its_deadline() {
+fn a_call_whose_request_or_response_is_lost_fails_before_its_deadline() {
     for lose_answer in [false, true] {
         let mut world = connected();
         world.pass(2 * LINK_HEARTBEAT);
@@ -287,24 +287,24 @@ fn a_call_whose_request_or_answer_is_lost_fails_long_before_its_deadline() {
         }
         world.wires[usize::from(!lose_answer)].clear();
         world.pass(3 * LINK_HEARTBEAT);
-        assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unknown), "answer lost: {lose_answer}");
+        assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unknown), "response lost: {lose_answer}");
         assert!(world.connected());
         world.call(0, 2, Method::Append, Bytes::from_static(b"y"));
         world.carry();
         world.pass(3 * LINK_HEARTBEAT);
-        assert_eq!(world.ends[0].outcomes[&2], Ok(Bytes::from_static(b"y")), "one loss fails nothing later");
+        assert_eq!(world.ends[0].outcomes[&2], Ok(Bytes::from_static(b"y")), "a loss must not fail later calls");
     }
 }
 
 #[test]
-fn what_was_lost_before_a_call_left_does_not_fail_it() {
+fn a_loss_before_a_call_was_sent_does_not_fail_it() {
     let mut world = connected();
     world.pass(2 * LINK_HEARTBEAT);
     world.faults.lose = 100;
     world.pass(2 * LINK_HEARTBEAT);
     world.faults = CALM;
     world.pass(LINK_HEARTBEAT);
-    assert!(world.connected(), "it was silent for too short a time to be suspected");
+    assert!(world.connected(), "the silence was too short for suspicion");
     world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
     let request = world.wires[1].pop().unwrap();
     let missed = |world: &World| [0, 1].map(|at| world.ends[at].link.peer.as_ref().unwrap().missed);
@@ -313,7 +313,7 @@ fn what_was_lost_before_a_call_left_does_not_fail_it() {
             world.pass(STEP);
         }
     }
-    assert!(!missed(&world).contains(&0), "a loss that nobody noticed fails nothing");
+    assert!(!missed(&world).contains(&0), "both ends must have detected the loss");
     assert_eq!(world.ends[0].outcomes.get(&1), None);
     world.wires[1].push(request);
     world.carry();
@@ -321,7 +321,7 @@ fn what_was_lost_before_a_call_left_does_not_fail_it() {
 }
 
 #[test]
-fn a_call_whose_request_or_answer_is_torn_fails_at_once() {
+fn a_call_whose_request_or_response_loses_a_fragment_fails_immediately() {
     for tear_answer in [false, true] {
         let mut world = connected();
         world.call(0, 1, Method::Append, message(1, 600_000));
@@ -332,12 +332,12 @@ fn a_call_whose_request_or_answer_is_torn_fails_at_once() {
         }
         world.wires[usize::from(!tear_answer)].swap(1, 2);
         world.carry();
-        assert!(world.ends[0].outcomes[&1].is_err(), "answer torn: {tear_answer}");
+        assert!(world.ends[0].outcomes[&1].is_err(), "response fragment lost: {tear_answer}");
     }
 }
 
 #[test]
-fn frames_that_come_after_all_hide_no_later_loss() {
+fn late_frames_do_not_hide_a_later_loss() {
     let mut world = connected();
     world.pass(2 * LINK_HEARTBEAT);
     for number in 0..5 {
@@ -349,7 +349,7 @@ fn frames_that_come_after_all_hide_no_later_loss() {
     world.pass(3 * LINK_HEARTBEAT);
     world.wires[1] = late;
     world.carry();
-    assert_eq!(world.ends[1].came.len(), 5, "what comes late is taken");
+    assert_eq!(world.ends[1].came.len(), 5, "late frames must be delivered");
     world.call(0, 1, Method::Append, Bytes::from_static(b"x"));
     world.wires[1].clear();
     world.pass(3 * LINK_HEARTBEAT);
@@ -357,7 +357,7 @@ fn frames_that_come_after_all_hide_no_later_loss() {
 }
 
 #[test]
-fn frames_that_overtake_each_other_are_not_lost() {
+fn reordered_frames_do_not_count_as_lost() {
     let mut world = World::new(3, Faults { reorder: 60, ..CALM });
     world.pass(Duration::from_secs(1));
     for call in 0..200 {
@@ -370,7 +370,7 @@ fn frames_that_overtake_each_other_are_not_lost() {
 }
 
 #[test]
-fn bulk_stops_at_its_credit_and_control_passes_it() {
+fn bulk_traffic_stops_at_its_credit_and_control_traffic_overtakes_it() {
     let mut world = connected();
     for number in 0..40 {
         world.raft(0, number, 100_000, false);
@@ -387,7 +387,7 @@ fn bulk_stops_at_its_credit_and_control_passes_it() {
 }
 
 #[test]
-fn a_full_queue_drops_what_is_new() {
+fn a_full_queue_drops_new_messages() {
     let mut world = connected();
     for number in 0..300 {
         world.raft(0, number, 100_000, false);
@@ -401,7 +401,7 @@ fn a_full_queue_drops_what_is_new() {
 }
 
 #[test]
-fn a_call_returns_what_the_peer_answers() {
+fn a_call_returns_the_peers_response() {
     let mut world = connected();
     let body = message(5, 3 * FRAME_BYTES_MAX + 17);
     world.call(0, 1, Method::Append, body.clone());
@@ -415,7 +415,7 @@ fn a_call_returns_what_the_peer_answers() {
 }
 
 #[test]
-fn an_unknown_method_is_answered_with_a_fault() {
+fn an_unknown_method_returns_a_fault() {
     let mut world = connected();
     world.call(0, 1, Method::Append, Bytes::new());
     let (header, payload) = world.wires[1].pop().unwrap();
@@ -428,7 +428,7 @@ fn an_unknown_method_is_answered_with_a_fault() {
 }
 
 #[test]
-fn a_restarted_peer_is_a_new_life() {
+fn a_restarted_peer_is_a_new_incarnation() {
     let mut world = connected();
     for number in 0..40 {
         world.raft(0, number, 100_000, false);
@@ -441,7 +441,7 @@ fn a_restarted_peer_is_a_new_life() {
     assert!(world.connected());
     assert_eq!(world.ends[0].restarts, 1);
     assert_eq!(world.ends[0].outcomes[&1], Err(CallFailure::Unknown));
-    assert!(world.ends[1].came.is_empty(), "what was meant for the life before is not delivered");
+    assert!(world.ends[1].came.is_empty(), "messages for the previous incarnation must not be delivered");
     world.raft(0, 99, 900_000, false);
     world.raft(1, 98, 900_000, false);
     world.step(0, Event::Flush);
@@ -451,19 +451,19 @@ fn a_restarted_peer_is_a_new_life() {
 }
 
 #[test]
-fn a_peer_whose_clock_went_back_is_heard_once_its_earlier_life_is_silent() {
+fn a_peer_whose_clock_went_back_is_accepted_once_its_previous_incarnation_is_suspected() {
     let mut world = connected();
     let mut late = end(1, 1);
     late.link.life.boot = Boot(3);
     world.ends[1] = late;
     world.pass(LINK_SUSPECT_AFTER / 2);
-    assert!(!world.connected(), "it may be what was left on the way of an earlier life");
+    assert!(!world.connected(), "the frames could be delayed ones from an earlier incarnation");
     world.pass(2 * LINK_SUSPECT_AFTER);
     assert!(world.connected());
 }
 
 #[test]
-fn a_link_started_anew_in_the_same_process_is_a_new_life_without_a_restart() {
+fn a_link_restarted_in_the_same_process_is_a_new_incarnation_but_not_a_process_restart() {
     let mut world = connected();
     world.raft(0, 1, 900_000, false);
     world.step(0, Event::Flush);
@@ -479,7 +479,7 @@ fn a_link_started_anew_in_the_same_process_is_a_new_life_without_a_restart() {
 }
 
 #[test]
-fn a_fresh_connection_frees_the_credit_at_once() {
+fn a_new_connection_restores_the_credit_immediately() {
     let mut world = connected();
     for number in 0..40 {
         world.raft(0, number, 100_000, false);
@@ -537,7 +537,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_bad_network_never_doubles_mixes_or_stalls(
+    fn a_faulty_network_causes_no_duplicates_corruption_or_stalls(
         seed: u64, lose in 0u64..60, repeat in 0u64..40, reorder in 0u64..60,
         acts in prop::collection::vec(act(), 1..60),
     ) {
@@ -548,14 +548,14 @@ proptest! {
         world.step(0, Event::Flush);
         world.step(1, Event::Flush);
         world.pass(Duration::from_secs(4));
-        prop_assert!(world.connected(), "the links did not find each other again");
+        prop_assert!(world.connected(), "the links did not reconnect");
         for (from, sent) in sent.iter().enumerate() {
             let came = &world.ends[1 - from].came;
             prop_assert!(came.keys().all(|number| sent.contains(number)));
-            prop_assert!(came.values().all(|times| *times == 1), "a message came twice");
-            prop_assert_eq!(world.ends[from].link.queued(), 0, "something never left");
+            prop_assert!(came.values().all(|times| *times == 1), "a message was delivered twice");
+            prop_assert_eq!(world.ends[from].link.queued(), 0, "queued data was never sent");
             prop_assert_eq!(world.ends[from].link.calls.len(), 0, "a call has no outcome");
-            prop_assert_eq!(world.ends[from].link.outgoing.outstanding(Lane::Bulk), 0, "credit was not healed");
+            prop_assert_eq!(world.ends[from].link.outgoing.outstanding(Lane::Bulk), 0, "credit was not restored");
             for (call, outcome) in &world.ends[from].outcomes {
                 if let Ok(body) = outcome {
                     prop_assert_eq!(body, &message(*call, body.len()));
@@ -572,7 +572,7 @@ proptest! {
     }
 
     #[test]
-    fn a_calm_network_loses_nothing(acts in prop::collection::vec(act(), 1..40)) {
+    fn a_fault_free_network_loses_nothing(acts in prop::collection::vec(act(), 1..40)) {
         let mut world = connected();
         let sent = play(&mut world, &acts);
         world.step(0, Event::Flush);
@@ -585,7 +585,7 @@ proptest! {
     }
 
     #[test]
-    fn any_header_and_payload_is_survived(
+    fn an_arbitrary_frame_never_causes_a_panic(
         numbers in prop::collection::vec(any::<u64>(), 12), small: bool, kind in 0u8..6, code: u8,
         fragment in 0u32..4, fragments in 0u32..4, payload in prop::collection::vec(any::<u8>(), 0..64),
     ) {

@@ -1,11 +1,11 @@
-//! Scripts about small groups, for people to read: commands, and below them what the replicas did. They lie beside this
-//! file and show what Raft and this room promise; only tests run them.
+//! Golden script tests of small Raft groups. Each script in this directory lists commands and the replicas' responses, and documents a
+//! guarantee of Raft or of this module.
 //!
-//! A script is made of blocks with a blank line between them. Lines that begin with `#` tell the story. The lines above
-//! `---` are commands, those below are what came of them:
+//! A script consists of blocks separated by blank lines. Lines that start with `#` are comments. The lines above `---` are commands, and
+//! those below are their output:
 //!
 //! ```text
-//! # The leader sends the entry at once, while its own disk still writes.
+//! # The leader sends the entry while its own write is still in progress.
 //! propose 1 a
 //! ---
 //! 1->2 append t1 after 1@1: 2@1 a; commit 1
@@ -13,32 +13,32 @@
 //! 1 persists 2@1 a
 //! ```
 //!
-//! | command | what it does |
+//! | command | effect |
 //! |---|---|
-//! | `group N [learners=L] [seed=S] [KNOB=VALUE]` | starts N voters and L learners that know nothing; opens every script |
-//! | `tick R\|all [N]` | N ticks for one replica, or for each in turn; nothing is delivered |
-//! | `pass N` | N ticks, everything delivered and persisted after each |
-//! | `run` | delivers and persists until nothing moves |
-//! | `lead R` | R is elected and everybody hears of it; shows nothing |
-//! | `campaign R`, `transfer R TO`, `evict R I` | the events of these names; `I` is included |
-//! | `snapshot R I`, `trim R I` | R has a snapshot through I; and lets the log through it go |
-//! | `join R` | starts a replica that knows nobody |
-//! | `add R ID`, `forget R ID`, `replace R [add=ID] [remove=ID]` | asks R for a learner more or less, or other voters |
-//! | `install R`, `report R PEER ok\|failed` | R starts anew from the snapshot it was offered; R hears what PEER did |
-//! | `propose R NAME [bytes=N] [times=N]`, `read R NAME [times=N]` | the name is the payload too, unless bytes are given |
-//! | `deliver [A->B] [KIND] [first\|last]` | each message in flight now, once, in order; of one link, of one kind |
-//! | `drop ..`, `repeat ..` | loses them; sends each a second time, behind all others |
-//! | `forge A->B KIND [at=R] [FIELD=VALUE]` | hands a message that nobody sent to B, or to R |
-//! | `partition A.. \| B..`, `lose KIND`, `heal` | what is delivered so is lost, until all is healed |
-//! | `persist R [all]` | the oldest write of R, or all, becomes durable |
-//! | `fetched R [nothing]` | the oldest fetch of R is answered from its disk, or in vain |
-//! | `stuck R` | from now on `run` and `pass` leave the disk of R alone |
-//! | `crash R`, `restart R` | what was not durable is lost; it starts from its disk |
-//! | `tear R N` | R crashes in its oldest write: of hard state, truncation and each entry the first N records stay |
-//! | `status [R..]`, `members [R..]`, `disk R`, `wire` | shows watermarks, who belongs, what is durable, what is in flight |
+//! | `group N [learners=L] [seed=S] [KNOB=VALUE]` | starts N voters and L learners with empty logs; the first command of every script |
+//! | `tick R\|all [N]` | ticks one replica, or each in turn, N times; delivers nothing |
+//! | `pass N` | ticks N times, delivering and persisting everything after each tick |
+//! | `run` | delivers and persists until the group is idle |
+//! | `lead R` | elects R and informs all replicas; prints nothing |
+//! | `campaign R`, `transfer R TO`, `evict R I` | sends the event of that name; `I` is inclusive |
+//! | `snapshot R I`, `trim R I` | R takes a snapshot through I; `trim` also trims the log |
+//! | `join R` | starts a replica with an empty membership |
+//! | `add R ID`, `forget R ID`, `replace R [add=ID] [remove=ID]` | proposes to R to add a learner, remove a learner, or change voters |
+//! | `install R` | recreates R from the snapshot it was offered |
+//! | `propose R NAME [bytes=N] [times=N]`, `read R NAME [times=N]` | the name is also the payload, unless `bytes` is given |
+//! | `deliver [A->B] [KIND] [first\|last]` | delivers the messages now in flight, in order, optionally filtered by link and kind |
+//! | `drop ..`, `repeat ..` | drops those messages, or queues duplicates after all others |
+//! | `forge A->B KIND [at=R] [FIELD=VALUE]` | delivers a forged message to B, or to R |
+//! | `partition A.. \| B..`, `lose KIND`, `heal` | drops messages across the partition, or of one kind, until `heal` |
+//! | `persist R [all]` | completes the oldest write of R, or all of them |
+//! | `fetched R [nothing]` | completes the oldest fetch of R from its disk, or with no entries |
+//! | `stuck R` | stalls the disk of R for later `run` and `pass` commands |
+//! | `crash R`, `restart R` | crashes R, losing all that is not durable; restarts it from its disk |
+//! | `tear R N` | crashes R during its oldest write; the first N records of hard state, truncation and entries survive |
+//! | `status [R..]`, `members [R..]`, `disk R`, `wire` | prints indexes, membership, durable state or messages in flight |
 //!
-//! `run` and `pass` leave out messages and writes. An entry is written `index@term payload`, `-` for an empty one; one that
-//! changes the members as `index@term {voters, from outgoing, learners ..}`.
+//! `run` and `pass` omit messages and writes from the output. An entry is printed as `index@term payload`, with `-` for an empty payload. A
+//! membership change is printed as `index@term {voters, from outgoing, learners ..}`.
 
 mod show;
 mod stage;
@@ -49,10 +49,10 @@ use self::stage::Stage;
 const SEPARATOR: &str = "---";
 const NOTHING: &str = "nothing";
 
-/// Plays a script and returns it with what came of it below the separators.
+/// Runs a script and returns it with the actual output below each separator.
 ///
 /// # Panics
-/// Where the script is none, by line; and where a replica breaks a promise that holds in every story.
+/// Panics with the line number if the script is malformed, and if a replica violates an invariant.
 fn play(script: &str) -> String {
     let mut played = Vec::new();
     let mut stage = Stage::default();
@@ -65,13 +65,13 @@ fn play(script: &str) -> String {
         below = line == SEPARATOR;
         played.push(line.to_owned());
         if below {
-            let lines = output.take().unwrap_or_else(|| panic!("line {number}: no command above"));
+            let lines = output.take().unwrap_or_else(|| panic!("line {number}: no command before the separator"));
             played.extend(if lines.is_empty() { vec![NOTHING.to_owned()] } else { lines });
         } else if !line.is_empty() && !line.starts_with('#') {
             let told = stage.play(line).unwrap_or_else(|why| panic!("line {number}: `{line}`: {why}"));
             output.get_or_insert_default().extend(told);
         }
     }
-    assert!(output.is_none(), "the last commands have no `{SEPARATOR}` below them");
+    assert!(output.is_none(), "the last commands are not followed by `{SEPARATOR}`");
     played.join("\n") + "\n"
 }

@@ -1,4 +1,4 @@
-//! What replicas do and hold, in a line each. It does not know scripts.
+//! Formats replica effects and state as single lines of script output.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::super::*;
 use crate::entry::Recovered;
 use crate::limits;
 
-/// How names of proposals and reads are found.
+/// Looks up the name of a proposal or read by its ticket.
 pub(super) type Names<'a> = &'a dyn Fn(u64) -> String;
 
 fn payload(bytes: &Bytes) -> String {
@@ -21,7 +21,7 @@ fn ids(ids: &BTreeSet<ReplicaId>) -> String {
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// `{voters, from outgoing, then learners_next, learners ..}`, without what is empty.
+/// Formats a membership as `{voters, from outgoing, learners .., learners then learners_next}`, omitting empty sets.
 pub(super) fn members(members: &Members) -> String {
     let Members { voters, outgoing, learners, learners_next, .. } = members;
     let named = |name: &str, set| format!("{name}{}", ids(set));
@@ -87,7 +87,7 @@ pub(super) fn kind(kind: MessageKind) -> &'static str {
     }
 }
 
-/// The last of the four numbers that name a read round.
+/// Formats a message context. A read round is shown by its counter, the last of its four numbers.
 fn round(context: &[u8]) -> String {
     match context.len() {
         0 => String::new(),
@@ -131,7 +131,7 @@ pub(super) fn message(message: &Message) -> String {
 }
 
 fn leader(leader: Option<ReplicaId>) -> String {
-    leader.map_or("nobody known does".to_owned(), |leader| format!("{leader} does"))
+    leader.map_or("the leader is unknown".to_owned(), |leader| format!("the leader is {leader}"))
 }
 
 fn persist(truncate_from: Option<Index>, written: &[Entry], state: Option<&HardState>) -> String {
@@ -166,25 +166,25 @@ pub(super) fn effect(at: ReplicaId, effect: &Effect, names: Names<'_>) -> String
         }
         Effect::Refused { ticket, why } => {
             let why = match why {
-                Refusal::NotLeader { leader: known } => format!("it does not lead, {}", leader(*known)),
-                Refusal::Busy => "too much waits".to_owned(),
-                Refusal::Nothing => "it is so already".to_owned(),
-                Refusal::NoVoters => "nobody would vote".to_owned(),
-                Refusal::RemovesLeader => "it leads".to_owned(),
-                Refusal::Unfit { id } => format!("{id} is not what that needs"),
+                Refusal::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
+                Refusal::Busy => "busy".to_owned(),
+                Refusal::Nothing => "already in effect".to_owned(),
+                Refusal::NoVoters => "no voter would remain".to_owned(),
+                Refusal::RemovesLeader => "cannot remove the leader".to_owned(),
+                Refusal::Unfit { id } => format!("invalid change for replica {id}"),
                 Refusal::Size { bytes } => format!("{bytes} bytes"),
             };
-            format!("{at} refuses {}: {why}", names(*ticket))
+            format!("{at} rejects {}: {why}", names(*ticket))
         }
         Effect::Abandoned { ticket } => format!("{at} abandons {}", names(*ticket)),
         Effect::ReadReady { ticket, index } => format!("{at} answers {} at {index}", names(*ticket)),
         Effect::ReadLost { ticket, why } => {
             let why = match why {
-                ReadLoss::NotLeader { leader: known } => format!("it does not lead, {}", leader(*known)),
-                ReadLoss::Busy => "too many wait".to_owned(),
-                ReadLoss::Late => "nobody answered in time".to_owned(),
+                ReadLoss::NotLeader { leader: known } => format!("not the leader, {}", leader(*known)),
+                ReadLoss::Busy => "too many pending reads".to_owned(),
+                ReadLoss::Late => "timed out".to_owned(),
             };
-            format!("{at} loses {}: {why}", names(*ticket))
+            format!("{at} fails {}: {why}", names(*ticket))
         }
         Effect::Role { role: now, term, leader: known } => {
             let known = known.filter(|known| *known != at).map_or(String::new(), |known| format!(", led by {known}"));

@@ -1,4 +1,4 @@
-//! Carries out the commands of a script. It does not know how a script is kept or what it should say.
+//! Parses and executes the commands of a golden script.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,10 +7,10 @@ use super::super::*;
 use super::show;
 use crate::limits;
 
-/// What a command came to, a line each; or what is wrong with it.
+/// The output lines of a command, or an error message.
 type Told = Result<Vec<String>, String>;
 
-/// A command that was read: words by position, and `name=value`.
+/// A parsed command: positional arguments and `name=value` options.
 struct Words<'a> {
     plain: Vec<&'a str>,
     named: BTreeMap<&'a str, &'a str>,
@@ -24,7 +24,7 @@ impl<'a> Words<'a> {
     }
 
     fn word(&self, at: usize) -> Result<&'a str, String> {
-        self.plain.get(at).copied().ok_or_else(|| format!("word {at} is missing"))
+        self.plain.get(at).copied().ok_or_else(|| format!("argument {at} is missing"))
     }
 
     fn number(&self, at: usize) -> Result<u64, String> {
@@ -37,25 +37,25 @@ impl<'a> Words<'a> {
 }
 
 fn number(word: &str) -> Result<u64, String> {
-    word.parse().map_err(|_| format!("`{word}` is no number"))
+    word.parse().map_err(|_| format!("`{word}` is not a number"))
 }
 
 fn link(word: &str) -> Result<(ReplicaId, ReplicaId), String> {
-    let (from, to) = word.split_once("->").ok_or_else(|| format!("`{word}` is no link"))?;
+    let (from, to) = word.split_once("->").ok_or_else(|| format!("`{word}` is not a link"))?;
     Ok((id(number(from)?), id(number(to)?)))
 }
 
 fn kind(word: &str) -> Result<MessageKind, String> {
     let found = show::KINDS.into_iter().find(|kind| show::kind(*kind) == word);
-    found.ok_or_else(|| format!("`{word}` is no kind of message"))
+    found.ok_or_else(|| format!("`{word}` is not a message kind"))
 }
 
-/// Which messages a command means.
+/// Selects the messages that a command applies to.
 #[derive(Default)]
 struct Filter {
     link: Option<(ReplicaId, ReplicaId)>,
     kind: Option<MessageKind>,
-    /// Only one of them.
+    /// Restricts the selection to the first or last match.
     only: Option<Only>,
 }
 
@@ -79,7 +79,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Takes what it means from the wire.
+    /// Removes and returns the matching messages.
     fn take(&self, wire: &mut VecDeque<Message>) -> Vec<Message> {
         let fits = |message: &Message| {
             self.link.is_none_or(|link| link == (message.from, message.to))
@@ -91,14 +91,14 @@ impl Filter {
             Some(Only::Last) => drop(places.drain(..places.len().saturating_sub(1))),
             None => {}
         }
-        // From the back, so that the places before stay what they are.
+        // Remove from the back, so that earlier indexes stay valid.
         let mut taken: Vec<Message> = places.into_iter().rev().filter_map(|at| wire.remove(at)).collect();
         taken.reverse();
         taken
     }
 }
 
-/// A group and the names that the script gave.
+/// The state of a running script: the group, and the names of proposals and reads.
 #[derive(Default)]
 pub(super) struct Stage {
     world: Option<World>,
@@ -106,7 +106,7 @@ pub(super) struct Stage {
 }
 
 impl Stage {
-    /// Carries out one command.
+    /// Executes one command.
     pub(super) fn play(&mut self, line: &str) -> Told {
         let words = Words::of(line);
         match words.word(0)? {
@@ -134,7 +134,7 @@ impl Stage {
             "stuck" => self.stick(&words),
             "crash" | "tear" | "restart" => self.live(&words),
             "status" | "members" | "disk" | "wire" => self.show(&words),
-            other => Err(format!("no command is called `{other}`")),
+            other => Err(format!("unknown command `{other}`")),
         }
     }
 
@@ -147,7 +147,7 @@ impl Stage {
                 "append_bytes_max" => knobs.append_bytes_max = value,
                 "uncommitted_bytes_max" => knobs.uncommitted_bytes_max = value,
                 "inflight_appends_max" => knobs.inflight_appends_max = value as usize,
-                other => return Err(format!("no knob is called `{other}`")),
+                other => return Err(format!("unknown knob `{other}`")),
             }
         }
         let (voters, learners) = (words.number(1)?, words.named("learners", 0)?);
@@ -159,7 +159,7 @@ impl Stage {
         self.world.as_mut().ok_or_else(|| "there is no group yet".to_owned())
     }
 
-    /// What was made since the last look, but for what `skip` names.
+    /// Formats the effects since the last call, except those that match `skip`.
     fn told(&mut self, skip: impl Fn(&Effect) -> bool) -> Told {
         let lines = std::mem::take(&mut self.world()?.trace);
         let name = |ticket: u64| self.names.get(&ticket).cloned().unwrap_or_default();
@@ -239,7 +239,7 @@ impl Stage {
         let at = words.number(1)?;
         let world = self.world()?;
         if !world.install(at) {
-            return Err("it was offered nothing".into());
+            return Err("the replica has no snapshot offer".into());
         }
         Ok(vec![show::status(&world.replica(at).status()), show::disk(id(at), &world.seat(at).disk)])
     }
@@ -280,7 +280,7 @@ impl Stage {
         Ok(told)
     }
 
-    /// Hands a message over; what comes of it is indented below it.
+    /// Delivers a message. Its effects are printed indented below it.
     fn deliver(&mut self, message: Message) -> Told {
         let shown = show::message(&message);
         let world = self.world()?;
@@ -314,7 +314,7 @@ impl Stage {
             entries: Vec::new(),
         };
         for entry in words.named.get("entries").into_iter().flat_map(|entries| entries.split(',')) {
-            let (index, term) = entry.split_once('@').ok_or("entries are index@term")?;
+            let (index, term) = entry.split_once('@').ok_or("entries must be written as index@term")?;
             let kind = match term.chars().last() {
                 Some('!') => EntryKind::Configuration,
                 Some('?') => EntryKind::JointConfiguration,
@@ -359,7 +359,7 @@ impl Stage {
         let mut told = Vec::new();
         loop {
             let Some(event) = self.world()?.seat(at).write() else {
-                return Err("nothing waits for its disk".to_owned());
+                return Err("the replica has no pending write".to_owned());
             };
             told.extend(self.step(at, event)?);
             if !all || self.world()?.seat(at).writes.is_empty() {
@@ -371,7 +371,7 @@ impl Stage {
     fn fetched(&mut self, words: &Words<'_>) -> Told {
         let at = words.number(1)?;
         let Some(Event::Fetched { number, mut entries }) = self.world()?.seat(at).fetch() else {
-            return Err("it fetches nothing".to_owned());
+            return Err("the replica has no pending fetch".to_owned());
         };
         if words.plain.len() > 2 {
             entries.clear();

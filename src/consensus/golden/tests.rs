@@ -1,5 +1,5 @@
-//! Every script, played and compared. `UPDATE_GOLDEN=1` writes what came of it into the files instead; what it wrote
-//! must then be read, for it is what the code does and not yet what it should do.
+//! Runs every script and compares its output. `UPDATE_GOLDEN=1` writes the output to the files instead. Review those changes: they show
+//! what the code does, not what it should do.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/consensus/golden")
 }
 
-#[expect(clippy::disallowed_methods, reason = "the core is told its settings; this is one of the person who tests")]
+#[expect(clippy::disallowed_methods, reason = "UPDATE_GOLDEN is a setting of the test run, not of the library")]
 fn updates() -> bool {
     std::env::var("UPDATE_GOLDEN").is_ok_and(|value| value == "1")
 }
@@ -24,14 +24,14 @@ fn compare(name: &str) {
     } else {
         assert!(
             played == script,
-            "{} says something else (`-` file, `+` now):\n{}",
+            "the output of {} differs (`-` expected, `+` actual):\n{}",
             path.display(),
             diff(&script, &played)
         );
     }
 }
 
-/// Lines that only one of two texts has, with their neighbours; of the second, numbered as in the file.
+/// Returns a line diff with three lines of context. Lines are numbered as in `old`.
 fn diff(old: &str, new: &str) -> String {
     let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
     let mut common = vec![vec![0_usize; new.len() + 1]; old.len() + 1];
@@ -76,40 +76,40 @@ macro_rules! scripts {
 }
 
 scripts! {
-    a_majority_elects_a_leader_that_says_so_to_all
+    a_majority_elects_a_leader
     a_dead_leader_is_replaced_after_a_timeout_and_returns_as_a_follower
-    a_node_that_was_away_asks_before_it_stands_and_disturbs_nobody
+    pre_vote_keeps_a_partitioned_replica_from_disrupting_the_group
     a_shorter_log_wins_no_vote
-    an_entry_is_committed_once_a_majority_has_it_durable
-    a_follower_answers_in_the_order_of_its_writes
-    the_suffix_of_a_deposed_leader_is_cut
-    a_vote_is_given_once_in_a_term_also_across_a_crash
-    leadership_is_handed_over_on_request
+    an_entry_is_committed_once_it_is_durable_on_a_majority
+    a_follower_responds_in_the_order_of_its_writes
+    the_uncommitted_entries_of_a_deposed_leader_are_truncated
+    a_replica_votes_once_per_term_even_across_a_crash
+    leadership_is_transferred_on_request
     a_read_waits_for_the_first_commit_of_the_term_and_for_a_majority
-    a_read_is_lost_with_the_leadership_or_when_its_time_is_over
-    a_slow_follower_is_fed_from_the_disk_of_its_leader
-    a_follower_behind_the_trim_needs_a_snapshot
-    proposals_that_do_not_fit_are_refused
-    what_no_honest_replica_sends_is_refused
-    an_old_append_that_comes_late_takes_nothing_back
-    an_entry_of_an_older_term_is_committed_only_with_one_of_the_leaders_own
-    an_entry_that_only_the_others_have_outlives_its_leader
-    a_torn_write_leaves_nothing_that_was_answered
-    a_torn_write_commits_nothing_that_it_would_have_cut
+    a_read_fails_on_loss_of_leadership_or_timeout
+    a_slow_follower_catches_up_from_the_leaders_disk
+    a_follower_that_needs_trimmed_entries_is_offered_a_snapshot
+    invalid_or_excess_proposals_are_rejected
+    invalid_messages_are_rejected
+    a_delayed_append_does_not_truncate_the_log
+    an_entry_of_an_older_term_commits_only_with_one_of_the_current_term
+    an_entry_durable_only_on_followers_survives_its_leader
+    a_torn_write_loses_nothing_that_was_acknowledged
+    a_torn_write_does_not_commit_entries_it_would_have_truncated
     a_learner_is_added_and_catches_up
     a_replica_is_replaced_by_a_joint_change
     a_leader_does_not_remove_itself
-    one_change_of_members_at_a_time
-    a_new_replica_learns_from_the_log_who_there_is
-    a_follower_starts_anew_from_a_snapshot
-    an_offer_of_which_nothing_is_heard_is_made_again
+    only_one_membership_change_runs_at_a_time
+    a_new_replica_learns_the_membership_from_the_log
+    a_follower_is_recreated_from_a_snapshot
+    an_unanswered_snapshot_offer_is_repeated
     a_restart_in_the_middle_of_a_joint_configuration
-    a_removed_replica_that_returns_disturbs_nobody
+    a_removed_replica_does_not_disrupt_the_group
     a_leader_that_inherits_its_removal_resigns
 }
 
 #[test]
-fn every_script_in_the_folder_is_played() {
+fn every_script_in_the_directory_has_a_test() {
     let listed = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let there: BTreeSet<String> = listed
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
@@ -119,7 +119,7 @@ fn every_script_in_the_folder_is_played() {
 }
 
 #[test]
-fn what_came_of_a_script_replaces_what_stood_below_and_nothing_else() {
+fn running_a_script_replaces_only_its_output_sections() {
     let script = "# A story.\ngroup 1\n---\nnonsense\nmore of it\n\n# Its end.\nstatus 1\nwire\n---\n";
     let played = "# A story.\ngroup 1\n---\nnothing\n\n# Its end.\nstatus 1\nwire\n---\n\
                   1 is follower in term 0, applied 0, committed 0, persisted 0, last 0\n";
@@ -128,13 +128,13 @@ fn what_came_of_a_script_replaces_what_stood_below_and_nothing_else() {
 }
 
 #[test]
-#[should_panic(expected = "line 4: `propse 1 a`: no command is called `propse`")]
-fn a_word_that_is_no_command_is_named_with_its_line() {
+#[should_panic(expected = "line 4: `propse 1 a`: unknown command `propse`")]
+fn an_unknown_command_is_reported_with_its_line_number() {
     play("group 1\n---\n\npropse 1 a\n---\n");
 }
 
 #[test]
-fn a_difference_is_shown_with_its_neighbours() {
+fn a_diff_includes_context_lines() {
     let old = "1\n2\n3\n4\n5\n6\n7\n8\n9\n";
     let new = "1\n2\n3\n4\nfive\n6\n7\n8\n9\n";
     let expected = "   2   2\n   3   3\n   4   4\n   5 - 5\n     + five\n   6   6\n   7   7\n   8   8";

@@ -1,9 +1,8 @@
-//! Changes of members in one replica: proposed by a leader, applied by everybody in the order of the log.
+//! Membership changes within one replica. The leader proposes them, and every replica applies them in log order.
 //!
-//! raft-rs would parse what is proposed to it as protobuf. So a change is appended past its `propose`, in the way in
-//! which raft-rs appends the entry that leaves a joint configuration, after the same checks and one more: a new leader
-//! waits until it has committed something. A configuration holds from the moment its entry is given out to be applied,
-//! and a new one waits until the caller has applied the last.
+//! raft-rs would parse a proposed change as protobuf. The change therefore bypasses its `propose` and is appended the same way raft-rs
+//! appends the entry that leaves a joint configuration. The same checks apply, plus one: a new leader must first commit an entry in its
+//! term. A configuration takes effect when its entry is emitted for applying, and the next change waits until the caller has applied it.
 
 use raft::StateRole;
 use raft::eraftpb;
@@ -44,12 +43,12 @@ impl Replica {
         Ok(())
     }
 
-    /// The caller has applied so much. Where that ends a joint configuration, raft-rs appends the entry that leaves it,
-    /// and does not send it before the next heartbeat.
+    /// Records the applied index. If that completes a joint configuration, raft-rs appends the entry that leaves it. This sends that entry
+    /// immediately; raft-rs would wait for the next heartbeat.
     pub(super) fn applied_through(&mut self, through: Index) {
         assert!(
             through >= self.applied() && through <= self.given,
-            "{}: applied {through} is not in [{}, {}]",
+            "{}: applied index {through} is not in [{}, {}]",
             self.shard,
             self.applied(),
             self.given
@@ -61,13 +60,13 @@ impl Replica {
         }
     }
 
-    /// Goes over to the configuration of a committed entry.
+    /// Switches to the configuration in a committed entry.
     pub(super) fn enter(&mut self, entry: &Committed, effects: &mut Vec<Effect>) {
         if entry.payload.is_empty() {
-            // raft-rs refuses to leave where nothing is joint. No leader of this group proposes that.
+            // raft-rs returns an error if the configuration is not joint, but no correct leader proposes that.
             let _ = self.raw.apply_conf_change(&eraftpb::ConfChangeV2::default());
         } else {
-            let target = Members::decode(&entry.payload).expect("entries are checked before they enter the log");
+            let target = Members::decode(&entry.payload).expect("entries are validated before they are appended");
             self.go_over_to(&target);
         }
         let members = self.raft_members();
@@ -82,8 +81,8 @@ impl Replica {
         }
     }
 
-    /// One change from the members before, which is all that a leader needs. A replica that did not know those takes
-    /// over the new ones as they are.
+    /// Applies the difference from the previous membership, which always suffices on a leader. A replica that did not know the previous
+    /// membership adopts `target` outright.
     fn go_over_to(&mut self, target: &Members) {
         let step = changes::step(&self.members, target);
         let _ = self.raw.apply_conf_change(&step);
@@ -98,13 +97,13 @@ impl Replica {
         changes::members(&self.raw.raft.prs().conf().to_conf_state())
     }
 
-    /// A leader that was removed: not by a change of its own, which it refuses, but by one that it inherited. raft-rs
-    /// would go on leading without counting itself, and panic. The most advanced voter is told to stand at once.
+    /// Steps down a leader that was removed by a change inherited from its predecessor; a leader rejects proposals to remove itself.
+    /// raft-rs would keep leading without counting itself, and panic. The most up-to-date voter is told to campaign immediately.
     fn resign(&mut self) {
         let matched = |id: &u64| self.raw.raft.prs().get(*id).map(|progress| progress.matched);
         let heir = self.members.voters.iter().map(|id| id.0).max_by_key(matched);
         let raft = &mut self.raw.raft;
-        // Everybody who remains hears that the change is committed.
+        // Tell the remaining replicas that the change is committed.
         raft.bcast_append();
         if let Some(heir) = heir {
             raft.send_timeout_now(heir);

@@ -1,14 +1,15 @@
-//! One member of a group: turns events into calls of raft-rs, and what raft-rs wants into effects.
+//! One replica of a Raft group. Translates events into raft-rs calls, and raft-rs output into effects.
 //!
-//! How it drives `RawNode`: after each event every `Ready` is taken at once and closed with `advance_append_async`.
-//! Its entries are readable in memory from then on; they count as persisted when `Persisted` says so. A leader's
-//! messages go out at once, in parallel with its own write; a follower's answers wait until everything given out
-//! before them is durable. A `Ready` that writes nothing passes through the same queue, so order holds.
+//! After each event, every `Ready` of the `RawNode` is taken immediately and closed with `advance_append_async`. Its entries are then
+//! readable in memory, and count as persisted once `Persisted` arrives. A leader sends its messages in parallel with its own write. A
+//! follower's responses wait until all earlier writes are durable. A `Ready` without writes passes through the same queue, which preserves
+//! the order.
 //!
-//! A sole voter wins an election without asking anybody, which raft-rs does at once. So it stands only when its log is
-//! durable, and its messages to learners wait until its term is: a crash must not bring a second leader of that term.
+//! raft-rs elects a sole voter immediately, without any messages. A sole voter therefore campaigns only when its log is durable, and holds
+//! its messages to learners until its term is durable. Otherwise a crash could produce two leaders in one term.
 //!
-//! A commit index alone is written only where members changed: it is a hint, and rides along with the next write.
+//! The commit index is only a hint and is normally persisted with the next write. It gets a write of its own only after a membership
+//! change.
 
 mod members;
 mod offers;
@@ -37,12 +38,12 @@ use crate::limits;
 pub use self::start::{Knobs, ReplicaOptions, hard_state_behind};
 pub use self::status::{PeerState, PeerStatus, ReplicaStatus};
 
-/// A `Ready` whose writes, or those before it, are not durable yet.
+/// A `Ready` that is waiting for its own write or an earlier one to become durable.
 struct Pending {
     number: u64,
-    /// Whether a `Persisted` of this number will come.
+    /// Whether it has its own write, and so gets a `Persisted` event.
     writes: bool,
-    /// The term that is durable with it.
+    /// The term that is durable once this `Ready` completes.
     term: Term,
     messages: Vec<eraftpb::Message>,
 }
@@ -58,40 +59,40 @@ struct Fetching {
     ticks: u32,
 }
 
-/// One member of a group. See the head of the room for its promises.
+/// One replica of a Raft group. See the `consensus` module docs for its guarantees.
 pub struct Replica {
     shard: ShardId,
-    /// As of the last entry given out.
+    /// The membership as of the last emitted entry.
     members: Members,
-    /// The members from each of these entries on; the first is that of the newest snapshot.
+    /// The membership from each index on. The first is that of the newest snapshot.
     configurations: BTreeMap<Index, Members>,
     knobs: Knobs,
     raw: RawNode<Log>,
     draws: Draws,
-    /// The last draw and the term and role it was made for. raft-rs makes draws of its own, which this one replaces
-    /// after every call.
+    /// The randomized election timeout, with the term and role it was generated for. It overrides raft-rs's own unseeded timeout after
+    /// every call.
     timeout: (Term, StateRole, usize),
     told: (Role, Term, Option<ReplicaId>),
     pending: VecDeque<Pending>,
     durable_term: Term,
-    /// The hard state last written or given out, and the one that waits for the next write.
+    /// The hard state of the last write. `unwritten` is a newer one that waits for the next write.
     written: HardState,
     unwritten: Option<HardState>,
     proposals: BTreeMap<Index, Proposal>,
     reads: Reads,
     fetches: BTreeMap<u64, Fetching>,
     fetches_begun: u64,
-    /// Who had been heard of when this leader last checked for its quorum, in this term: raft-rs then begins to count anew.
+    /// The peers that were active at this leader's last quorum check, and its term. raft-rs resets its own activity flags at each check.
     heard: (Term, BTreeSet<ReplicaId>),
-    /// Ticks since a snapshot was offered to these peers.
+    /// The ticks since a snapshot was offered to each peer.
     offers: BTreeMap<ReplicaId, u32>,
-    /// The offer that the caller was told of last.
+    /// The last snapshot offer that was reported to the caller.
     offered: Option<(ReplicaId, Position)>,
-    /// The last entry given out to be applied.
+    /// The last entry emitted for applying.
     given: Index,
-    /// Its leader's word to stand at once, which it cannot follow yet.
+    /// A `TimeoutNow` from the leader that cannot be handled yet.
     summons: Option<Message>,
-    /// Ticks for which the rule of `rivals` still holds.
+    /// The remaining ticks during which the pre-vote tie-break in `rivals` applies.
     rivalry_ticks: usize,
 }
 
@@ -102,21 +103,21 @@ impl fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Starts a replica from its durable log. `applied` is what its state machine already holds from a snapshot, the
-    /// same that the members in the options are of.
+    /// Starts a replica from its durable Raft log. `applied` is the index of the state machine's snapshot, and the membership in `options`
+    /// must be as of that index.
     ///
     /// # Errors
-    /// `Options` if the members contradict each other, `Recovered` if the log has gaps or is older than `applied`.
+    /// Returns `Options` if the membership is inconsistent, and `Recovered` if the log has gaps or does not cover `applied`.
     pub fn new(options: ReplicaOptions, recovered: Recovered, applied: Index) -> Result<Self, ConsensusError> {
         let ReplicaOptions { shard, id, members, boot, incarnation, seed, knobs } = options;
         members.check().map_err(|why| ConsensusError::Options { shard, why })?;
         let (hard_state, written) = check_recovered(shard, &recovered, applied)?;
         let conf = changes::conf_state(&members);
         let mut log = Log::new(RaftState::new(hard_state, conf.clone()), recovered.trimmed, recovered.entries);
-        let term = log.term_at(applied).expect("the recovered log was checked");
+        let term = log.term_at(applied).expect("the recovered log was validated");
         log.announce(Position { index: applied, term }, conf);
         let config = raft_config(id, applied, knobs);
-        // The library's own log lines would be a second, unstructured voice; roles and terms are told as effects.
+        // Discard raft-rs's unstructured logging. Role and term changes are reported as effects.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, log, &logger).map_err(|source| ConsensusError::Start { shard, source })?;
         let term = Term(raw.raft.term);
@@ -149,14 +150,14 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Takes one event and appends what must be done about it.
+    /// Handles one event and appends the resulting effects.
     ///
     /// # Errors
-    /// `Foreign` for a message that was refused; the replica is unchanged and goes on. `FetchedOther` if the disk gave
-    /// back other entries than were written.
+    /// Returns `Foreign` for a rejected message, after which the replica is unchanged and still usable. Returns `FetchedOther` if the
+    /// entries read from disk differ from those written.
     ///
     /// # Panics
-    /// On programmer errors: completions out of order, indexes that were never given out.
+    /// Panics on caller bugs: out-of-order write completions, or indexes that were never emitted.
     pub fn step(&mut self, event: Event, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
         let outcome = self.take(event, effects);
         self.settle(effects);
@@ -187,7 +188,7 @@ impl Replica {
             Event::SnapshotWritten { through } => self.snapshot_written(through),
             Event::Trim { through } => self.trim(through, effects),
             Event::Evict { through } => {
-                assert!(through <= self.applied(), "{}: {through} is not applied and may not leave memory", self.shard);
+                assert!(through <= self.applied(), "{}: cannot evict entry {through}, which is not applied", self.shard);
                 self.raw.mut_store().evict(through);
             }
             Event::Fetched { number, entries } => return self.fetched(number, entries),
@@ -221,7 +222,7 @@ impl Replica {
         self.pending.iter().any(|pending| pending.writes)
     }
 
-    /// Whether it would win an election on the spot, its own vote being enough, while its log is not durable.
+    /// Returns whether this replica is the sole voter and has pending writes, so it would win an election before its log is durable.
     fn wins_too_early(&self) -> bool {
         let Members { voters, outgoing, .. } = &self.members;
         let alone = self.raw.raft.promotable() && voters.iter().chain(outgoing).all(|voter| *voter == self.id());
@@ -258,9 +259,10 @@ impl Replica {
         self.step_raft(message)
     }
 
-    /// Stands for election at once, as its leader asks. Where a change of members waits to be applied raft-rs does not,
-    /// and the group, which takes nothing meanwhile, would wait until the leader gives up: it stands when it can. So does
-    /// the only voter that a leader leaves behind, whose disk still writes that it is: it would win on the spot.
+    /// Handles `TimeoutNow` by campaigning immediately, or defers it until that is possible.
+    ///
+    /// raft-rs ignores the message while a membership change is unapplied, and the group would accept no proposals until the transfer timed
+    /// out. A sole voter also defers it while writes are pending, because it would win before its log is durable.
     fn summoned(&mut self, message: Message) -> Result<(), ConsensusError> {
         let summons = message.clone();
         let too_early = self.wins_too_early();
@@ -272,7 +274,7 @@ impl Replica {
         Ok(())
     }
 
-    /// More is durable or applied: what its leader asked for may be heard now, if that one still leads.
+    /// Retries a deferred `TimeoutNow` after a write or apply has completed, if its sender is still the leader.
     fn follow_summons(&mut self) -> Result<(), ConsensusError> {
         let Some(message) = self.summons.take() else { return Ok(()) };
         if message.term != self.term() || self.leader() != Some(message.from) {
@@ -284,19 +286,19 @@ impl Replica {
     fn step_raft(&mut self, message: Message) -> Result<(), ConsensusError> {
         let (shard, from, kind) = (self.shard, message.from, message.kind);
         match self.raw.step(message.into_raft()) {
-            // An answer of a replica that is no member: late, of one that was removed.
+            // `StepPeerNotFound` is a late response from a removed replica.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
-            Err(_) => Err(ConsensusError::Foreign { shard, from, kind, why: "raft does not take it" }),
+            Err(_) => Err(ConsensusError::Foreign { shard, from, kind, why: "raft-rs rejected it" }),
         }
     }
 
-    /// Whether a change of members is under way. The leader that applies one may add an entry of its own, which ends it:
-    /// then whoever was told to stand just before would lose, its log being behind.
+    /// Returns whether a membership change is in progress. The leader may append an entry to finish the change, so a transfer target that
+    /// was just told to campaign would lose with a stale log.
     fn is_changing(&self) -> bool {
         self.raw.raft.has_pending_conf() || !self.members.outgoing.is_empty()
     }
 
-    /// Whether it leads and means to go on with it.
+    /// Returns whether this replica is the leader and is not transferring leadership.
     fn takes_proposals(&self) -> bool {
         self.role() == Role::Leader && self.raw.raft.lead_transferee.is_none()
     }
@@ -318,14 +320,15 @@ impl Replica {
         }
     }
 
-    /// The last entry is the one that carries this ticket.
+    /// Associates `ticket` with the last entry of the log.
     fn await_commit(&mut self, ticket: u64) {
         let proposal = Proposal { term: self.term(), ticket };
         let before = self.proposals.insert(self.last_index(), proposal);
-        assert!(before.is_none(), "{}: two proposals at {}", self.shard, self.last_index());
+        assert!(before.is_none(), "{}: two proposals at index {}", self.shard, self.last_index());
     }
 
-    /// Whether raft-rs took the payload. Stepped by hand, since its own `propose` copies.
+    /// Appends a payload and returns whether raft-rs accepted it. Builds the message manually, because `RawNode::propose` copies the
+    /// payload.
     fn append(&mut self, payload: Bytes) -> bool {
         let entry = eraftpb::Entry { data: payload, ..Default::default() };
         let mut message = eraftpb::Message::default();
@@ -337,11 +340,11 @@ impl Replica {
 
     fn persisted_through(&mut self, number: u64, effects: &mut Vec<Effect>) {
         let expected = self.pending.front().map(|pending| pending.number);
-        assert!(expected == Some(number), "{}: persisted {number} where {expected:?} is next", self.shard);
+        assert!(expected == Some(number), "{}: write {number} completed, but the next pending write is {expected:?}", self.shard);
         let mut writes = true;
-        // What was given out behind it and writes nothing itself waited only for the order.
+        // Also release any following `Ready` without writes, which waited only to preserve the order.
         while writes {
-            let pending = self.pending.pop_front().expect("the front was looked at");
+            let pending = self.pending.pop_front().expect("the queue was checked to be nonempty");
             self.release(pending, effects);
             writes = self.pending.front().is_some_and(|next| !next.writes);
         }
@@ -384,7 +387,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Carries everything that raft-rs has ready over into effects.
+    /// Converts all pending raft-rs output into effects.
     fn settle(&mut self, effects: &mut Vec<Effect>) {
         loop {
             self.draw_timeout();
@@ -427,8 +430,8 @@ impl Replica {
     }
 
     fn begin_reads(&mut self) {
-        // raft-rs drops reads before the first commit of a term. Once begun, its heartbeats carry the round until a
-        // majority answers or leadership is lost.
+        // raft-rs drops reads before the first commit of a term. Once a round has started, heartbeats carry it until a majority responds or
+        // leadership is lost.
         if self.role() == Role::Leader
             && self.raw.raft.commit_to_current_term()
             && let Some(context) = self.reads.begin()
@@ -439,7 +442,7 @@ impl Replica {
 
     fn take_ready(&mut self, effects: &mut Vec<Effect>) {
         let mut ready = self.raw.ready();
-        assert!(ready.snapshot().is_empty(), "{}: a snapshot reached raft past the guard", self.shard);
+        assert!(ready.snapshot().is_empty(), "{}: a snapshot message reached raft-rs", self.shard);
         let number = ready.number();
         let entries = ready.take_entries();
         let messages = ready.take_messages();
@@ -482,8 +485,10 @@ impl Replica {
         }
     }
 
-    /// Whether there is something to write. `changes` says whether a change of members is given out: the replica that it
-    /// removes may be destroyed once everybody knows that it is committed, and whoever starts again must know it then.
+    /// Emits a `Persist` effect if there is anything to write, and returns whether it did.
+    ///
+    /// `changes` means that a membership change is being emitted, which forces a write of the commit index. The removed replica may be
+    /// destroyed once the others know that the change is committed, so they must still know it after a restart.
     fn write(&mut self, number: u64, entries: Vec<eraftpb::Entry>, changes: bool, effects: &mut Vec<Effect>) -> bool {
         if changes && self.unwritten.is_none() {
             let HardState { term, vote, .. } = self.written;
@@ -499,8 +504,8 @@ impl Replica {
         let truncate_from = self.raw.mut_store().append(entries);
         let mut hard_state = self.unwritten.take();
         if let (Some(hard_state), Some(first)) = (&mut hard_state, copies.first()) {
-            // A torn write may leave the hard state and not the cut behind it. It must then not call committed what
-            // would have been cut.
+            // A torn write may persist the hard state but not the truncation after it. The commit index must then not cover entries that
+            // were about to be truncated.
             hard_state.commit = hard_state.commit.min(Index(first.index.0 - 1));
         }
         self.written = hard_state.unwrap_or(self.written);
@@ -509,8 +514,7 @@ impl Replica {
         true
     }
 
-    /// Gives entries out. One that changes the members begins an `Apply` of its own, so that whoever makes a snapshot
-    /// knows the members as of any entry.
+    /// Emits committed entries. A membership change starts a new `Apply`, so the caller knows the membership at any index it snapshots.
     fn apply(&mut self, committed: Vec<eraftpb::Entry>, effects: &mut Vec<Effect>) {
         let Some(last) = committed.last() else { return };
         self.given = Index(last.index);
@@ -547,8 +551,8 @@ fn replica(id: u64) -> Option<ReplicaId> {
 fn send(messages: Vec<eraftpb::Message>, effects: &mut Vec<Effect>) {
     for message in messages {
         let to = ReplicaId(message.to);
-        // Forwarded proposals and reads are never made, since only leaders take them.
-        let message = Message::from_raft(message).expect("raft sends only the kinds that it is fed");
+        // Proposals and reads are never forwarded, because only leaders accept them.
+        let message = Message::from_raft(message).expect("raft-rs sends only supported message kinds");
         effects.push(Effect::Send { to, message });
     }
 }

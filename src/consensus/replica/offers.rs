@@ -1,9 +1,9 @@
-//! Snapshots, as far as consensus knows them: positions. A leader offers one to a follower that needs what was trimmed;
-//! the follower says so to its caller, who fetches it and creates the replica anew.
+//! Snapshot offers. Consensus deals only in snapshot positions. A leader offers one to a follower that needs trimmed entries, and the
+//! follower reports it to its caller, which fetches the snapshot and recreates the replica.
 //!
-//! raft-rs never sees an offer on the receiving side: it would empty its log at once, long before the snapshot is here.
-//! It sees a message of the same leader and term instead, which does for terms, timeouts and answers what the offer
-//! would have done. The answer to an offer of what the follower holds already lets the leader go on with entries.
+//! The receiving side never passes an offer to raft-rs, which would clear its log long before the snapshot arrives. It passes a substitute
+//! message from the same leader and term, which has the same effect on terms, timeouts and responses. If the follower already has the
+//! offered position, its response lets the leader resume sending entries.
 
 use bytes::Bytes;
 use raft::{ProgressState, SnapshotStatus};
@@ -17,14 +17,14 @@ use crate::id::{Index, ReplicaId, Term};
 use crate::limits;
 
 impl Replica {
-    /// A snapshot is durable: from now on it is the one to offer.
+    /// Records a durable snapshot as the one to offer.
     pub(super) fn snapshot_written(&mut self, through: Index) {
-        assert!(through <= self.applied(), "{}: {through} is not applied and in no snapshot", self.shard);
+        assert!(through <= self.applied(), "{}: snapshot index {through} is not applied", self.shard);
         if through <= self.raw.store().snapshot_position().index {
             return;
         }
-        let members = self.members_at(through).expect("it is newer than the last").clone();
-        let position = self.position(through).expect("nothing is trimmed before it is in a snapshot");
+        let members = self.members_at(through).expect("the membership is known after the previous snapshot").clone();
+        let position = self.position(through).expect("entries after the previous snapshot are not trimmed");
         self.raw.mut_store().announce(position, changes::conf_state(&members));
         self.configurations = self.configurations.split_off(&through);
         self.configurations.insert(through, members);
@@ -32,26 +32,26 @@ impl Replica {
 
     pub(super) fn trim(&mut self, through: Index, effects: &mut Vec<Effect>) {
         let newest = self.raw.store().snapshot_position().index;
-        assert!(through <= newest, "{}: {through} is in no snapshot and may not be trimmed", self.shard);
+        assert!(through <= newest, "{}: cannot trim through {through}, which no snapshot covers", self.shard);
         if through > self.trimmed().index {
             self.raw.mut_store().trim(through);
             effects.push(Effect::Trimmed { position: self.trimmed() });
         }
     }
 
-    /// Takes an offer that passed the guard.
+    /// Handles a validated snapshot offer.
     pub(super) fn receive_offer(&mut self, offer: Message, effects: &mut Vec<Effect>) -> Result<(), ConsensusError> {
         if offer.term < self.term() {
             return Ok(());
         }
         let (from, term, position) = (offer.from, offer.term, Position { index: offer.index, term: offer.log_term });
-        let members = Members::decode(&offer.context).expect("the guard has read them");
+        let members = Members::decode(&offer.context).expect("the offer's membership was validated");
         let needed = !self.holds(position);
         let heard = Message { log_term: Term(0), index: Index(0), commit: Index(0), context: Bytes::new(), ..offer };
         self.step_raft(if needed {
             Message { kind: MessageKind::Heartbeat, ..heard }
         } else if position.index <= self.committed() {
-            // What lies before the commit index is answered with the commit index.
+            // raft-rs responds to an append below the commit index with the commit index.
             Message { kind: MessageKind::Append, ..heard }
         } else {
             let Position { index, term: log_term } = position;
@@ -64,17 +64,16 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether the log reaches a committed position, so that no snapshot through it is needed.
+    /// Returns whether the log contains a committed position, so that no snapshot is needed to reach it.
     fn holds(&self, position: Position) -> bool {
         position.index <= self.committed() || self.raw.raft.raft_log.match_term(position.index.0, position.term.0)
     }
 
-    /// The hard state to persist together with a snapshot that takes the place of everything this replica holds; the
-    /// replica is then created anew with the snapshot's members and an empty log, and must not be stepped in between.
-    /// Its term and its vote are not forgotten.
+    /// Returns the hard state to persist with a snapshot that replaces all of this replica's state. It preserves the term and vote. The
+    /// caller must then recreate the replica with the snapshot's membership and an empty log, and must not step it in between.
     ///
-    /// `None` where the replica has come to hold the position by itself: it goes on, and nothing must be replaced, for
-    /// it may have answered for entries that the snapshot does not contain.
+    /// Returns `None` if the replica has reached the position on its own. The snapshot must then not be installed, because the replica may
+    /// have acknowledged entries beyond it.
     pub fn install_hard_state(&self, position: Position) -> Option<HardState> {
         if self.holds(position) {
             return None;
@@ -84,8 +83,7 @@ impl Replica {
         Some(HardState { term, vote, commit: position.index })
     }
 
-    /// A peer that was offered a snapshot and knows as much to be committed holds it, however it came by it: it goes on
-    /// with entries.
+    /// Resumes log replication to a peer whose commit index shows that it has reached the offered snapshot.
     pub(super) fn heard_commit(&mut self, peer: ReplicaId, commit: Index) {
         let offered = self.raw.raft.prs().get(peer.0).filter(|progress| progress.state == ProgressState::Snapshot);
         if self.role() == Role::Leader && offered.is_some_and(|progress| commit.0 >= progress.pending_snapshot) {
@@ -98,7 +96,7 @@ impl Replica {
         self.raw.report_snapshot(peer.0, status);
     }
 
-    /// Gives offers up of which nothing was heard for too long. raft-rs makes them again with the next heartbeat.
+    /// Expires snapshot offers that got no response. raft-rs repeats them with the next heartbeat.
     pub(super) fn tick_offers(&mut self) {
         let mut waiting = Vec::new();
         if self.role() == Role::Leader {

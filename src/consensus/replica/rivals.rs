@@ -1,9 +1,12 @@
-//! Two replicas that ask for pre-votes at once. Followers learn of their leader's death together, so that is the usual case.
+//! A tie-break for two replicas that request pre-votes at the same time. This is the common case, because followers detect a leader's
+//! failure together.
 //!
-//! Left alone, each would grant the other's and then vote for itself, and the group would wait an election timeout. So the one with the
-//! longer log goes on, or else the one with the lower id. Pre-votes bind nobody: this changes who stands, never who may win.
+//! Without it, each would grant the other's pre-vote and then vote for itself, costing an election timeout. Instead, only the replica with
+//! the more up-to-date log continues, or the one with the lower id if the logs are equal. Pre-votes are not binding, so this affects who
+//! campaigns but never who may win.
 //!
-//! The rule holds for one election timeout. The replica that it prefers may reach no majority, and must not hold up the other for ever.
+//! The tie-break applies for one election timeout, because the preferred replica may be unable to reach a majority and must not block the
+//! other forever.
 
 use std::cmp::Reverse;
 
@@ -14,14 +17,14 @@ use crate::consensus::ConsensusError;
 use crate::consensus::message::Message;
 
 impl Replica {
-    /// Asks for pre-votes now. Whoever still hears a leader ignores that.
+    /// Requests pre-votes immediately. Replicas with an active leader ignore the request.
     pub(super) fn stand(&mut self) {
         if self.other_leader().is_some() {
             self.rivalry_ticks = self.knobs.election_ticks;
         }
         if self.raw.raft.promotable() && self.may_stand() {
-            // raft-rs answers a campaign of its own with an error only for foreign messages.
-            self.raw.campaign().expect("a local message is always taken");
+            // raft-rs returns errors only for messages from other replicas.
+            self.raw.campaign().expect("raft-rs accepts local messages");
         }
     }
 
@@ -34,7 +37,7 @@ impl Replica {
             return self.step_raft(message);
         }
         if is_ahead {
-            // The rival may have ignored the first request, while it still trusted the leader.
+            // Repeat the request. The other replica may have ignored the first one while it still trusted the leader.
             self.stand();
             return Ok(());
         }

@@ -1,5 +1,4 @@
-//! What a replica is made of: its options, what it finds on the disk, and raft-rs's own settings. It does not know
-//! what happens afterwards.
+//! Replica startup: options, validation of the recovered Raft log, and the raft-rs configuration.
 
 use raft::ReadOnlyOption;
 use raft::eraftpb;
@@ -10,20 +9,20 @@ use crate::entry::{EntryKind, HardState, Members, Position, Recovered};
 use crate::id::{Boot, Incarnation, Index, ReplicaId, ShardId, Term};
 use crate::limits;
 
-/// What may be tuned; the defaults are the limits of the same names.
+/// Raft tuning parameters. The defaults are the limits of the same names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Knobs {
-    /// Least ticks without a leader before a replica campaigns; the draw is in `[election_ticks, 2 * election_ticks)`.
+    /// The minimum ticks without a leader before a replica campaigns. The timeout is random in `[election_ticks, 2 * election_ticks)`.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Entry bytes in one append.
+    /// The maximum entry bytes in one append.
     pub append_bytes_max: u64,
-    /// Appends in flight to one follower.
+    /// The maximum appends in flight to one follower.
     pub inflight_appends_max: usize,
-    /// Payload bytes a leader holds that are not committed.
+    /// The maximum uncommitted payload bytes on a leader.
     pub uncommitted_bytes_max: u64,
-    /// Entry bytes in one `Apply`.
+    /// The maximum entry bytes in one `Apply`.
     pub apply_bytes_max: u64,
 }
 
@@ -40,33 +39,30 @@ impl Default for Knobs {
     }
 }
 
-/// Who a replica is.
+/// The identity and configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaOptions {
-    /// Its group.
     pub shard: ShardId,
-    /// Itself.
     pub id: ReplicaId,
-    /// The members as of the snapshot that its state machine starts from, not the latest: later changes are in the
-    /// log and come up again. Without a snapshot those that the group began with; empty for a replica that came later.
-    /// Such a one follows whoever leads, and knows who there is from the first change on.
+    /// The membership as of the state machine's snapshot. Later changes are replayed from the Raft log. Without a snapshot, this is the
+    /// group's initial membership, or empty for a replica that was added later. Such a replica follows any leader and learns the membership
+    /// from the first change in the log.
     pub members: Members,
-    /// This life of the process.
+    /// The incarnation of the process.
     pub boot: Boot,
-    /// This life of the replica.
+    /// The incarnation of the replica within the process.
     pub incarnation: Incarnation,
-    /// From which election timeouts are drawn.
+    /// The seed for election timeouts.
     pub seed: u64,
-    /// What may be tuned.
     pub knobs: Knobs,
 }
 
-/// Draws election timeouts: splitmix64, whose every output is decided by the seed.
+/// A deterministic random number generator (splitmix64) for election timeouts.
 #[derive(Debug)]
 pub(super) struct Draws(u64);
 
 impl Draws {
-    /// Replicas that were handed the same seed must not stand for election in step.
+    /// Mixes the shard and replica ids into the seed, so that replicas with the same seed do not campaign in lockstep.
     pub(super) fn new(seed: u64, shard: ShardId, id: ReplicaId) -> Self {
         let mut draws = Self(seed ^ u64::from(shard.0));
         draws.0 = draws.next() ^ id.0;
@@ -95,10 +91,10 @@ pub(super) fn raft_config(id: ReplicaId, applied: Index, knobs: Knobs) -> raft::
         min_election_tick: knobs.election_ticks,
         max_election_tick: 2 * knobs.election_ticks,
         read_only_option: ReadOnlyOption::Safe,
-        // Followers learn of a commit with the next append or heartbeat; an empty append for each would double the
-        // messages of a quiet group.
+        // Followers learn of a commit with the next append or heartbeat. An empty append per commit would double the messages of a quiet
+        // group.
         skip_bcast_commit: true,
-        // It merges appends without looking at their size.
+        // raft-rs would merge appends without regard to their size.
         batch_append: false,
         priority: 0,
         max_uncommitted_size: knobs.uncommitted_bytes_max,
@@ -106,7 +102,7 @@ pub(super) fn raft_config(id: ReplicaId, applied: Index, knobs: Knobs) -> raft::
     }
 }
 
-/// Checks a recovered log. Returns the hard state to start with, and the one that is on the disk.
+/// Validates a recovered Raft log. Returns the hard state to start with, and the one that is on disk.
 pub(super) fn check_recovered(
     shard: ShardId,
     recovered: &Recovered,
@@ -115,14 +111,14 @@ pub(super) fn check_recovered(
     let damaged = |index, why| Err(ConsensusError::Recovered { shard, index, why });
     let mut at = recovered.trimmed;
     if (at.index == Index(0)) != (at.term == Term(0)) {
-        return damaged(at.index, "the trimmed position has no term");
+        return damaged(at.index, "the index and term of the trimmed position are inconsistent");
     }
     for entry in &recovered.entries {
         if entry.index.0.checked_sub(1) != Some(at.index.0) {
             return damaged(entry.index, "entries are missing before it");
         }
         if entry.term < at.term || entry.term == Term(0) {
-            return damaged(entry.index, "its term is lower than that of the entry before");
+            return damaged(entry.index, "its term is zero or lower than that of the previous entry");
         }
         if let Err(why) = changes::check(entry) {
             return damaged(entry.index, why);
@@ -138,17 +134,17 @@ pub(super) fn check_recovered(
         hard_state.term = written.term.0;
         hard_state.vote = written.vote.map_or(0, |vote| vote.0);
     } else {
-        // A write that was torn between its entries and its hard state: nothing in that term was answered.
+        // A torn write persisted entries but not the hard state. No response was sent in that term.
         hard_state.term = at.term.0;
     }
-    // The commit index is a hint: it may lag behind the snapshot, or run ahead of a torn tail.
+    // The commit index is only a hint. It may lag behind the snapshot, or point past the end of a torn log.
     let hint = written.commit.max(settled_change(recovered));
     hard_state.commit = hint.0.clamp(applied.0, at.index.0);
     Ok((hard_state, written))
 }
 
-/// The hard state with which a log goes on behind a snapshot that is newer than all it holds: a snapshot that was copied
-/// from another replica. `None` where the log reaches it, or was trimmed beyond it: nothing must be replaced.
+/// Returns the hard state for continuing after a snapshot that was transferred from another replica and is newer than the whole log.
+/// Returns `None` if the log contains the position or was trimmed past it, in which case nothing may be replaced.
 pub fn hard_state_behind(recovered: &Recovered, snapshot: Position) -> Option<HardState> {
     let Recovered { hard_state, trimmed, entries } = recovered;
     let reached = entries.iter().any(|entry| entry.index == snapshot.index && entry.term == snapshot.term);
@@ -160,10 +156,11 @@ pub fn hard_state_behind(recovered: &Recovered, snapshot: Position) -> Option<Ha
     Some(HardState { term, vote, commit: snapshot.index })
 }
 
-/// The last change of members that is committed for certain. A leader makes a change only after it applied the one
-/// before, so of two in any log the first is committed, whatever the hint says. To stand for election by members older
-/// than these could bring two leaders of one term: the voters of two changes in a row share one, those further apart may
-/// not.
+/// Returns the index of the last membership change that is certainly committed.
+///
+/// A leader proposes a change only after applying the previous one, so every change but the last is committed, whatever the commit hint
+/// says. Campaigning with an older membership could produce two leaders in one term, because only the majorities of consecutive
+/// configurations are guaranteed to overlap.
 fn settled_change(recovered: &Recovered) -> Index {
     let changes = recovered.entries.iter().rev().filter(|entry| entry.kind == EntryKind::JointConfiguration);
     changes.map(|entry| entry.index).nth(1).unwrap_or_default()

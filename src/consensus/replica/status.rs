@@ -1,4 +1,4 @@
-//! How a replica stands, for those who look at it. Nothing here changes anything.
+//! Accessors for the status of a replica.
 
 use raft::{ProgressState, StateRole};
 
@@ -7,83 +7,68 @@ use super::{Replica, replica};
 use crate::entry::{Members, Position};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 
-/// How a leader sees another replica.
+/// A follower as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// The peer.
     pub id: ReplicaId,
-    /// Whether it only follows.
     pub learner: bool,
-    /// The last entry it is known to hold durably.
+    /// The highest index that the peer is known to have persisted.
     pub matched: Index,
-    /// The entry it is sent next; a leader in step with it has sent those before.
+    /// The index of the next entry to send.
     pub next: Index,
-    /// Whether it was heard of within the last one or two election timeouts.
+    /// Whether the peer has responded within the last one or two election timeouts.
     pub active: bool,
-    /// What the leader does about it.
     pub state: PeerState,
 }
 
-/// What a leader does about a follower.
+/// The leader's replication state for a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// It looks for the last entry that both have.
+    /// The leader is searching for the last entry that both logs share.
     Probing,
-    /// It sends entries as they come.
+    /// The leader is streaming new entries.
     Replicating,
-    /// It has offered a snapshot, since the entries the follower needs were trimmed, and waits.
+    /// The follower needs trimmed entries, so the leader has offered a snapshot and is waiting.
     NeedsSnapshot,
 }
 
-/// A replica at a glance.
+/// A summary of a replica's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// Its group.
     pub shard: ShardId,
-    /// Itself.
     pub id: ReplicaId,
-    /// What it is.
     pub role: Role,
-    /// Its term.
     pub term: Term,
-    /// Who leads, if known.
     pub leader: Option<ReplicaId>,
-    /// The last entry that is gone.
+    /// The last entry that was deleted from the Raft log.
     pub trimmed: Index,
-    /// The last entry that is not in memory.
+    /// The last entry that was dropped from memory.
     pub evicted: Index,
-    /// The last entry that the state machine holds.
+    /// The last entry that the state machine has applied.
     pub applied: Index,
-    /// The last entry known to be committed.
     pub committed: Index,
-    /// The last entry known to be durable here.
+    /// The last entry known to be durable locally.
     pub persisted: Index,
-    /// The last entry.
     pub last: Index,
-    /// Payload bytes of the log in memory.
+    /// The payload bytes in memory.
     pub log_bytes: usize,
-    /// Proposals that wait to be committed.
     pub proposals_waiting: usize,
-    /// Reads that wait for an index.
     pub reads_waiting: usize,
-    /// The members, as far as entries were given out to be applied.
+    /// The membership as of the last entry emitted for applying.
     pub members: Members,
-    /// The other replicas, in order of their ids; empty unless this one leads.
+    /// The other replicas, ordered by id. Empty unless this replica is the leader.
     pub peers: Vec<PeerStatus>,
 }
 
 impl Replica {
-    /// Its group.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// Itself.
     pub fn id(&self) -> ReplicaId {
         ReplicaId(self.raw.raft.id)
     }
 
-    /// What it is.
     pub fn role(&self) -> Role {
         match self.raw.raft.state {
             StateRole::Follower if self.raw.raft.promotable() => Role::Follower,
@@ -94,73 +79,69 @@ impl Replica {
         }
     }
 
-    /// Its term.
     pub fn term(&self) -> Term {
         Term(self.raw.raft.term)
     }
 
-    /// Who leads, if known.
     pub fn leader(&self) -> Option<ReplicaId> {
         replica(self.raw.raft.leader_id)
     }
 
-    /// Where a request may go that cannot stay here.
+    /// Returns the leader to redirect a request to, unless it is unknown or this replica.
     pub(super) fn other_leader(&self) -> Option<ReplicaId> {
         self.leader().filter(|leader| *leader != self.id())
     }
 
-    /// The last entry known to be committed.
+    /// Returns the commit index.
     pub fn committed(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// The last entry that the state machine said it holds.
+    /// Returns the last index that the state machine has reported as applied.
     pub fn applied(&self) -> Index {
         Index(self.raw.raft.raft_log.applied)
     }
 
-    /// The last entry known to be durable here.
+    /// Returns the last index known to be durable locally.
     pub fn persisted(&self) -> Index {
         Index(self.raw.raft.raft_log.persisted)
     }
 
-    /// The first entry of the log.
     pub fn first_index(&self) -> Index {
         Index(self.trimmed().index.0 + 1)
     }
 
-    /// The last entry of the log.
     pub fn last_index(&self) -> Index {
         Index(self.raw.raft.raft_log.last_index())
     }
 
-    /// Everything through it is only on the disk.
+    /// Returns the last index that was dropped from memory.
     pub fn evicted(&self) -> Index {
         self.raw.store().evicted()
     }
 
-    /// The last entry that is gone.
+    /// Returns the position of the last trimmed entry.
     pub fn trimmed(&self) -> Position {
         self.raw.store().trimmed()
     }
 
-    /// Index and term of an entry of the log, or of the last that was trimmed.
+    /// Returns the position of an entry in the log, or of the last trimmed entry.
     pub fn position(&self, index: Index) -> Option<Position> {
         self.raw.store().term_at(index).map(|term| Position { index, term })
     }
 
-    /// The members, as far as entries were given out to be applied.
+    /// Returns the membership as of the last entry emitted for applying.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// The members as of an entry that was given out, not older than the newest snapshot: what a snapshot as of it must
-    /// name. `None` for an older one.
+    /// Returns the membership as of an emitted entry, which a snapshot at that index must record. Returns `None` for an index before the
+    /// newest snapshot.
     pub fn members_at(&self, index: Index) -> Option<&Members> {
         self.configurations.range(..=index).next_back().map(|(_, members)| members)
     }
 
-    /// The other replicas as a leader sees them, in order of their ids; empty unless this one leads.
+    /// Returns the other replicas, ordered by id. Empty unless this replica is the leader.
     pub fn peers(&self) -> Vec<PeerStatus> {
         if self.role() != Role::Leader {
             return Vec::new();
@@ -186,8 +167,8 @@ impl Replica {
         peers
     }
 
-    /// Before a tick in which a leader checks for its quorum: from then on raft-rs knows of nobody that he was heard of.
-    /// Whoever looks once in such a period, as callers do that count the same ticks, would never see anybody.
+    /// Saves the set of active peers before a tick that runs the leader's quorum check, which resets raft-rs's activity flags. Otherwise a
+    /// caller that polls with the same period would never see an active peer.
     pub(super) fn note_who_was_heard(&mut self) {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout() {
@@ -196,7 +177,6 @@ impl Replica {
         }
     }
 
-    /// Everything at a glance.
     pub fn status(&self) -> ReplicaStatus {
         ReplicaStatus {
             shard: self.shard,
