@@ -1,11 +1,9 @@
-//! What an operator may choose: settings of the cluster, the same on every node and fingerprinted, apart from those
-//! of one node.
+//! Configuration: cluster settings, which are fingerprinted and the same on every node, and per-node settings.
 //!
-//! Raw and resolved are different types: [`ClusterFile`] and [`NodeFile`] are what a TOML file says, with everything
-//! optional; [`Config`] is what a node runs with, every default filled in and every rule checked. A command line
-//! changes the raw form before it is resolved.
+//! The raw and resolved forms are separate types. [`ClusterFile`] and [`NodeFile`] mirror the TOML files, with optional fields. [`Config`]
+//! is what a node runs with, after defaults and validation. Command-line flags override the raw form before it is resolved.
 //!
-//! This room reads no file and opens no socket: it is handed texts, and the names of the files they came from.
+//! This module does no I/O. The caller passes in the text of each file and its name.
 
 mod access;
 mod listeners;
@@ -33,123 +31,92 @@ pub use retention::{RetentionFile, RetentionRule, RetentionSettings, Selector};
 pub use tls::{TlsFile, TlsMode, TlsSettings};
 pub use values::{ByteSize, Cookie, HostPort, Name, Span, StorePlace, StoreUrl};
 
-/// Why settings are refused. Every variant says where and what to do.
+/// An invalid configuration. Every message names the file and the problem.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The text is no TOML, names an unknown key, or a value has the wrong form.
+    /// The file is not valid TOML, has an unknown key, or has a malformed value.
     #[error("{file}:{line}:{column}: {message}\n  {line} | {excerpt}")]
     Text {
-        /// The file.
         file: String,
-        /// From 1.
+        /// Starts at 1.
         line: usize,
-        /// From 1.
+        /// Starts at 1.
         column: usize,
-        /// What was found and what was expected.
         message: String,
-        /// The line itself.
+        /// The text of the offending line.
         excerpt: String,
     },
-    /// A number outside its bounds.
-    #[error("{file}: `{key}` is {}, it must be {}", measured(key, *value), bounds(key, *least, *most))]
+    #[error("{file}: `{key}` is {}, but must be {}", measured(key, *value), bounds(key, *least, *most))]
     Bounds {
-        /// The file.
         file: String,
-        /// The key.
         key: &'static str,
-        /// What it says.
         value: u64,
-        /// The least value allowed.
         least: u64,
-        /// The greatest value allowed.
         most: u64,
     },
-    /// Shards cannot have that many copies.
-    #[error("{file}: `replication` is {value}, it must be 1, 3 or 5 and no more than there are nodes ({nodes})")]
+    #[error("{file}: `replication` is {value}, but must be 1, 3 or 5 and at most the number of nodes ({nodes})")]
     Replication {
-        /// The file.
         file: String,
-        /// What it says.
         value: u32,
-        /// How many nodes there are.
         nodes: u64,
     },
-    /// Two nodes share what must be unique.
-    #[error("{file}: two nodes have the same {what} `{value}`, each needs its own")]
+    #[error("{file}: two nodes have the same {what} `{value}`; it must be unique")]
     NodeTwice {
-        /// The file.
         file: String,
-        /// What is shared: id, name, peer or http.
+        /// The duplicated property: id, name or address.
         what: &'static str,
-        /// The shared value.
         value: String,
     },
-    /// The node is no member of its cluster.
     #[error("{file}: node {id} is not among the cluster's nodes ({known}): correct `id` or add it to the cluster file")]
     UnknownNode {
-        /// The file.
         file: String,
-        /// The id asked for.
         id: NodeId,
-        /// The ids there are.
+        /// The ids of the configured nodes.
         known: String,
     },
-    /// The node file does not say which node it is.
-    #[error("{file}: `id` is missing: it says which of the cluster's nodes this is ({known})")]
+    #[error("{file}: `id` is missing: set it to one of the cluster's node ids ({known})")]
     IdMissing {
-        /// The file.
         file: String,
-        /// The ids there are.
+        /// The ids of the configured nodes.
         known: String,
     },
-    /// The address to bind cannot be taken from the cluster's, which is a name.
-    #[error("{file}: the cluster knows this node as `{address}`, a name: set `{key}` to the address to bind")]
+    /// The bind address cannot be derived from the cluster file, which has a host name instead of an IP address.
+    #[error("{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind")]
     BindMissing {
-        /// The file.
         file: String,
-        /// The key to set.
         key: &'static str,
-        /// What the cluster file says.
         address: String,
     },
-    /// Whom to let in cannot be as it is written.
+    /// An invalid issuer, grant or listener.
     #[error("{file}: {why}")]
     Access {
-        /// The file.
         file: String,
-        /// What is wrong.
         why: String,
     },
-    /// A certificate without its key, or the reverse.
-    #[error("{file}: `tls.clients_certificate` and `tls.clients_key` belong together, one of them is missing")]
+    #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
     HalfCertificate {
-        /// The file.
         file: String,
     },
-    /// A listener would be open to the network.
+    /// An unsecured listener would be reachable from the network.
     #[error(
-        "{file}: `{key}` is {address}, which others can reach, and {}. `millpond certs create` makes a cluster that is secured. \
-         Or bind 127.0.0.1, or, if the network is trusted, set `insecure = true` or start with `--insecure`",
+        "{file}: `{key}` is {address}, which is reachable from other hosts, so {}. Run `millpond certs create` to secure the \
+         cluster, or bind 127.0.0.1. On a trusted network, set `insecure = true` or start with `--insecure`",
         unsecured(key)
     )]
     NotLoopback {
-        /// The file.
         file: String,
-        /// The key.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
     },
 }
 
 impl ConfigError {
-    /// Wrong settings stay wrong until somebody changes them.
     pub fn class(&self) -> Class {
         Class::Refuse
     }
 }
 
-/// What a listener needs before others may reach it.
+/// Describes the settings that a listener needs before it may be reachable from other hosts.
 fn unsecured(key: &str) -> &'static str {
     if key == "http" {
         "it needs both a `[tls]` table whose `clients` is \"only\" and `authentication = true`"
@@ -158,16 +125,16 @@ fn unsecured(key: &str) -> &'static str {
     }
 }
 
-/// How a stream finds its shard.
+/// The strategy for assigning a stream's records to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Routing {
-    /// By the hash of the stream's labels: a stream stays in one shard and in order.
+    /// By the hash of the stream's labels. A stream stays in one shard and in order.
     #[default]
     Hash,
-    /// The batches of a request in turn: even load, no order within a stream.
+    /// Round-robin over the batches of a request. Balances load, but does not order a stream.
     RoundRobin,
-    /// Drawn from key and body: even load without a shared counter, no order within a stream.
+    /// Pseudo-random, derived from the idempotency key and body. Balances load without a shared counter, but does not order a stream.
     Random,
 }
 
@@ -181,20 +148,20 @@ impl Routing {
     }
 }
 
-/// How log lines of the node itself look.
+/// The format of the server log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LogFormat {
     /// Pretty on a terminal, JSON otherwise.
     #[default]
     Auto,
-    /// For people.
+    /// Human-readable text.
     Pretty,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// A cluster file as it is written.
+/// The raw contents of a cluster file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFile {
@@ -215,7 +182,7 @@ pub struct ClusterFile {
     certificates: Vec<CertificateGrant>,
 }
 
-/// The `[backup]` table as it is written.
+/// The raw `[backup]` table.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BackupFile {
@@ -224,37 +191,37 @@ struct BackupFile {
     keep: Option<u64>,
 }
 
-/// A node of the cluster, as all nodes know it.
+/// A node's entry in the cluster file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Its number, from 1; never given to another node.
+    /// Starts at 1 and is never reused.
     pub id: NodeId,
-    /// Its name, for people.
+    /// A human-readable name.
     pub name: Name,
-    /// Where other nodes reach it.
+    /// The address that other nodes connect to.
     pub peer: HostPort,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub http: HostPort,
-    /// What it may lose power or network together with: copies of a shard are spread over zones.
+    /// The node's failure domain. The replicas of a shard are spread over zones.
     pub zone: Option<Name>,
 }
 
-/// A node file as it is written. A command line overrides its fields.
+/// The raw contents of a node file. Command-line flags override its fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeFile {
-    /// The cluster file, relative to the node file. Without one the node is a cluster of its own.
+    /// The path of the cluster file, relative to the node file. Without it, the node runs as a single-node cluster.
     pub cluster: Option<String>,
-    /// Which of the cluster's nodes this is.
+    /// This node's id in the cluster file.
     pub id: Option<NodeId>,
-    /// The data folder, relative to the working directory.
+    /// The data directory, relative to the working directory.
     pub data: Option<String>,
     /// The address that the HTTP listener binds.
     pub http: Option<SocketAddr>,
-    /// The address that the listener for other nodes binds.
+    /// The address that the peer listener binds.
     pub peer: Option<SocketAddr>,
-    /// Memory that the node may plan with.
+    /// The amount of memory that the node may use.
     pub memory_bytes: Option<ByteSize>,
     /// See [`NodeSettings::hosts`].
     #[serde(default)]
@@ -268,21 +235,19 @@ pub struct NodeFile {
     pub authentication: Option<bool>,
     /// See [`NodeSettings::open_metrics`].
     pub open_metrics: Option<bool>,
-    /// Allows listeners that others can reach although they are not secured.
+    /// Allows unsecured listeners to be reachable from other hosts.
     pub insecure: Option<bool>,
-    /// Allows actors to be made to panic on purpose.
+    /// Allows operators to inject actor panics.
     pub fault_injection: Option<bool>,
-    /// How the node's own log lines look.
     pub log_format: Option<LogFormat>,
-    /// Bounds that an operator may want to move.
     #[serde(default)]
     pub limits: LimitsFile,
-    /// Further ports.
+    /// Additional listeners.
     #[serde(default)]
     pub listeners: Vec<Listener>,
 }
 
-/// The `[limits]` table as it is written.
+/// The raw `[limits]` table.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LimitsFile {
@@ -310,129 +275,119 @@ pub struct LimitsFile {
     pub disk_refuse_free: Option<ByteSize>,
 }
 
-/// What every node of a cluster must agree on.
+/// The resolved settings that all nodes of a cluster share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterSettings {
-    /// The cluster's name.
     pub name: Name,
-    /// How many shards it was created with.
+    /// The number of shards that the cluster was created with.
     pub shards: u32,
-    /// Replicas of each shard when it is created; from then on the cluster itself knows.
+    /// The initial replication factor. Once the cluster exists, its replicated state is authoritative.
     pub replication: u32,
-    /// How a stream finds its shard.
     pub routing: Routing,
-    /// What keeps clusters apart.
+    /// A shared value that keeps nodes of different clusters from connecting.
     pub cookie: Cookie,
-    /// How long a node may be gone before its replicas are given to others.
+    /// How long a node may be unreachable before its replicas are moved to other nodes.
     pub rehome_after: Span,
-    /// Whether replicas are moved to even out what nodes hold.
+    /// Whether replicas are moved to balance the nodes.
     pub rebalance: bool,
-    /// How long records are kept.
     pub retention: RetentionSettings,
-    /// Its first nodes, by id; on a node that joins later, itself and nodes that it can ask.
+    /// The initial nodes, ordered by id. For a node that joins later, this lists itself and the nodes it can contact.
     pub nodes: Vec<Member>,
-    /// When it is backed up, and where to; none: only when somebody asks for it.
+    /// The backup schedule. If `None`, backups run only on request.
     pub backup: Option<BackupSettings>,
-    /// Whose signed tokens are accepted, and for what.
+    /// The accepted JWT issuers and their grants.
     pub issuers: Vec<Issuer>,
-    /// Who is known by a certificate.
+    /// The grants for client certificates.
     pub certificates: Vec<CertificateGrant>,
 }
 
-/// When a cluster is backed up. The node that leads the metadata group goes by it.
+/// The backup schedule. The leader of the metadata group runs it from its own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackupSettings {
-    /// Where to.
     pub url: StoreUrl,
-    /// Time from the begin of one backup to that of the next.
+    /// The time from the start of one backup to the start of the next.
     pub every: Span,
-    /// How many backups of this cluster are kept.
+    /// The number of this cluster's backups to keep.
     pub keep: u64,
 }
 
-/// A cluster setting as nodes compare it.
+/// The hash of one cluster setting, which nodes compare during the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPrint {
     /// The key in the cluster file.
     pub key: &'static str,
-    /// xxh3-64 of the key and what it says.
+    /// The XXH3-64 hash of the key and its value.
     pub hash: u64,
-    /// Whether it counts for as long as the cluster lives, or only until it is formed.
+    /// Whether the setting must always match, as opposed to only until the cluster is formed.
     pub lasting: bool,
 }
 
-/// What one node decides for itself.
+/// The resolved settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeSettings {
-    /// Which of the cluster's nodes this is.
     pub id: NodeId,
-    /// Its name, for people.
     pub name: Name,
-    /// The data folder, relative to the working directory.
+    /// The data directory, relative to the working directory.
     pub data: String,
     /// The address that the HTTP listener binds.
     pub http: SocketAddr,
-    /// The address that the listener for other nodes binds; none where there are no others.
+    /// The address that the peer listener binds, or `None` if the node has no peers.
     pub peer: Option<SocketAddr>,
-    /// Names under which clients reach the node, besides those of the cluster file.
+    /// The host names that clients may use for this node, in addition to those in the cluster file.
     pub hosts: Vec<Host>,
-    /// Web sites whose pages may send records, besides the node's own.
+    /// The web origins that may send records (CORS), in addition to the node's own.
     pub allowed_origins: Vec<Origin>,
-    /// Memory that the node may plan with.
+    /// The amount of memory that the node may use.
     pub memory_bytes: ByteSize,
-    /// Whether everybody must say who he is.
+    /// Whether clients must authenticate.
     pub authentication: bool,
-    /// Whether `/metrics` is shown to everybody all the same.
+    /// Whether `/metrics` is served without authentication.
     pub open_metrics: bool,
-    /// Whether listeners may be open to others although they are not secured.
+    /// Whether unsecured listeners may be reachable from other hosts.
     pub insecure: bool,
-    /// Whether actors may be made to panic on purpose.
+    /// Whether operators may inject actor panics.
     pub fault_injection: bool,
-    /// How the node's own log lines look.
     pub log_format: LogFormat,
-    /// Bounds that an operator may want to move.
     pub limits: Limits,
-    /// How it speaks TLS; none: it does not.
+    /// `None` disables TLS.
     pub tls: Option<TlsSettings>,
-    /// Further ports.
+    /// Additional listeners.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub listeners: Vec<Listener>,
 }
 
-/// Bounds that an operator may want to move; the others are constants.
+/// The configurable limits. All other limits are constants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Limits {
-    /// A WAL segment file.
+    /// The size of one WAL file.
     pub wal_segment_bytes: ByteSize,
-    /// The WAL of the node; past it an absent replica no longer holds the log back.
+    /// The size of the node's WAL above which an unreachable replica no longer prevents trimming.
     pub wal_bytes_max: ByteSize,
-    /// Head bytes of all shards of the node, raw; past it the fullest is sealed.
+    /// The uncompressed head bytes of all shards on the node, above which the largest head is sealed.
     pub head_bytes_max: ByteSize,
-    /// Bytes of those that are cut and being sealed, raw, of which as many as `head_bytes_max` count; past both together the
-    /// node holds back what clients send.
+    /// The uncompressed bytes of heads that are being sealed, counted up to `head_bytes_max`. Above the sum of both limits, the node
+    /// applies backpressure to writes.
     pub sealing_bytes_max: ByteSize,
-    /// Age, in shard time, at which a head is sealed although small.
+    /// The age, in shard time, at which a head is sealed even if it is small.
     pub head_age_max: Span,
-    /// Connections that the HTTP listener serves at once.
+    /// The maximum concurrent connections of the HTTP listener.
     pub connections_max: u64,
-    /// Queries that run at once; others wait.
+    /// The maximum concurrent queries. Further queries wait.
     pub queries_running_max: u64,
-    /// Used part of the disk, in percent, at which the node warns; 100: it does not.
+    /// The disk usage, in percent, at which the node warns. 100 disables the warning.
     pub disk_warn_percent: u64,
-    /// Used part of the disk, in percent, at which the node refuses ingest; 100: only once nothing more can be logged.
+    /// The disk usage, in percent, at which the node rejects writes. At 100, it rejects them only when the WAL cannot be written.
     pub disk_refuse_percent: u64,
-    /// While more than this is free the node does not warn, whatever the percent: few percent of a large disk are much.
+    /// The node does not warn while more than this is free, whatever the percentage. A few percent of a large disk is a lot of space.
     pub disk_warn_free: ByteSize,
-    /// While more than this is free the node takes ingest, whatever the percent.
+    /// The node accepts writes while more than this is free, whatever the percentage.
     pub disk_refuse_free: ByteSize,
 }
 
-/// Everything a node runs with.
+/// The complete, validated configuration of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Config {
-    /// The same on all nodes.
     pub cluster: ClusterSettings,
-    /// This node's own.
     pub node: NodeSettings,
 }
 
@@ -447,7 +402,7 @@ fn parse<T: for<'de> Deserialize<'de>>(text: &str, file: &str) -> Result<T, Conf
     })
 }
 
-/// A value in the unit that its key is written in.
+/// Formats a value in the unit of its key.
 fn measured(key: &str, value: u64) -> String {
     if key.contains("_bytes") { ByteSize(value).to_string() } else { value.to_string() }
 }
@@ -467,15 +422,12 @@ fn within(file: &str, key: &'static str, value: u64, least: u64, most: u64) -> R
 }
 
 impl ClusterFile {
-    /// Reads a cluster file's text. `file` is its name, for errors.
-    ///
-    /// # Errors
-    /// The line that is wrong.
+    /// Parses a cluster file. `file` is its name, for error messages.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse(text, file)
     }
 
-    /// The same with other paths: those in a file are relative to it.
+    /// Maps every file path through `place`. Paths in a cluster file are relative to that file.
     #[must_use]
     pub fn with_paths(mut self, place: impl Fn(String) -> String) -> Self {
         for issuer in &mut self.issuers {
@@ -485,10 +437,7 @@ impl ClusterFile {
         self
     }
 
-    /// Fills in the defaults and checks the rules. `file` is its name, for errors.
-    ///
-    /// # Errors
-    /// The first rule that is broken.
+    /// Applies the defaults and validates the settings. `file` is the file's name, for error messages.
     pub fn resolve(self, file: &str) -> Result<ClusterSettings, ConfigError> {
         let mut nodes = self.nodes;
         let count = within(file, "nodes", nodes.len() as u64, 1, limits::NODES_MAX as u64)?;
@@ -549,11 +498,11 @@ fn unique(file: &str, what: &'static str, values: impl Iterator<Item = String>) 
 }
 
 impl ClusterSettings {
-    /// A hash of each setting, the same on every machine and in every version: xxh3-64 of `key=value`, the cookie
-    /// escaped, the nodes by id. Nodes with different hashes do not talk.
+    /// Returns a hash of each setting that is stable across hosts and versions: XXH3-64 of `key=value`, with the cookie escaped and the
+    /// nodes ordered by id. Nodes with different hashes do not connect.
     ///
-    /// What says how a cluster begins, and what only the node that leads it goes by, counts until it is formed. From then
-    /// on its own state holds the nodes and the number of copies; and the rest can be changed one node after the other.
+    /// Settings that describe the initial cluster, or that only the leader uses, must match only until the cluster is formed. After that,
+    /// the cluster state holds the nodes and the replication factor, and the rest can be changed one node at a time.
     pub fn key_prints(&self) -> Vec<KeyPrint> {
         let print = |key: &'static str, lasting: bool, value: &dyn fmt::Display| KeyPrint {
             key,
@@ -583,13 +532,12 @@ impl ClusterSettings {
         ]
     }
 
-    /// One hash of all settings, for people: xxh3-64 of one line per setting, `key=hash`.
+    /// Returns one hash of all settings, for display: XXH3-64 of one `key=hash` line per setting.
     pub fn fingerprint(&self) -> u64 {
         let lines = self.key_prints().into_iter().map(|KeyPrint { key, hash, .. }| format!("{key}={hash:016x}\n"));
         xxh3_64(lines.collect::<String>().as_bytes())
     }
 
-    /// One of the nodes.
     pub fn node(&self, id: NodeId) -> Option<&Member> {
         self.nodes.iter().find(|member| member.id == id)
     }
@@ -624,19 +572,13 @@ impl ClusterSettings {
 }
 
 impl NodeFile {
-    /// Reads a node file's text. `file` is its name, for errors.
-    ///
-    /// # Errors
-    /// The line that is wrong.
+    /// Parses a node file. `file` is its name, for error messages.
     pub fn parse(text: &str, file: &str) -> Result<Self, ConfigError> {
         parse(text, file)
     }
 
-    /// Fills in the defaults and checks the rules. `cluster` is the cluster file and its name, where the node file
-    /// names one; `file` is the node file's name, for errors.
-    ///
-    /// # Errors
-    /// The first rule that is broken.
+    /// Applies the defaults and validates the settings. `cluster` is the cluster file and its name, if the node file refers to one. `file`
+    /// is the node file's name, for error messages.
     pub fn resolve(self, file: &str, cluster: Option<(ClusterFile, &str)>) -> Result<Config, ConfigError> {
         let cluster = match cluster {
             Some((cluster, cluster_file)) => cluster.resolve(cluster_file)?,
@@ -740,27 +682,21 @@ fn millis(length: Duration) -> u64 {
 }
 
 impl Config {
-    /// One node, 127.0.0.1:3100, `millpond-data`: what runs where nothing is configured.
-    ///
-    /// # Panics
-    /// Never: the defaults keep the rules, which a test holds.
+    /// Returns the default configuration: one node on 127.0.0.1:3100 with its data in `millpond-data`.
     pub fn single() -> Self {
-        NodeFile::default().resolve("defaults", None).expect("the defaults keep the rules")
+        NodeFile::default().resolve("defaults", None).expect("the default settings are valid")
     }
 
-    /// The hosts that the files name: those of the setting `hosts`, and every node of the cluster by its addresses and its name.
+    /// Returns all configured hosts: those in `hosts`, plus the addresses and name of every node in the cluster.
     pub fn hosts(&self) -> BTreeSet<Host> {
         let nodes = self.cluster.nodes.iter();
         let named = nodes.flat_map(|node| [node.http.host(), node.peer.host(), Host::parse(node.name.as_str())]);
         self.node.hosts.iter().cloned().chain(named.flatten()).collect()
     }
 
-    /// Everything the node runs with, as TOML. The cookie is hidden.
-    ///
-    /// # Panics
-    /// Never: every setting has a form in TOML.
+    /// Returns the configuration as TOML, with the cookie redacted.
     pub fn to_toml(&self) -> String {
-        toml::to_string(self).expect("every setting has a form in TOML")
+        toml::to_string(self).expect("every setting can be serialized as TOML")
     }
 }
 

@@ -1,8 +1,9 @@
-//! What a tenant may still send, as one node knows it.
+//! A token bucket that enforces a tenant's cluster-wide ingest rate on one node.
 //!
-//! Every node lets records in, and the rate is one for the whole cluster. A node counts what it lets in itself, and hears every few
-//! seconds what the others did, also of those that it is not connected to. So no node lets in more than the burst before the others
-//! know of it, and all together never pass the rate by more than the burst times the nodes, however they share the load.
+//! Every node accepts records, but the rate applies to the whole cluster. A node counts the bytes that it admits, and every few seconds
+//! learns the counts of the other nodes, including those it is not directly connected to. No node admits more than the burst before the
+//! others learn of it. The cluster therefore never exceeds the rate by more than the burst times the number of nodes, however the load is
+//! spread.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +13,16 @@ use crate::limits::{ALLOWANCE_FORGOTTEN, ALLOWANCE_WINDOW};
 
 const SECOND: i128 = 1_000_000_000;
 
-/// How much may come.
+/// An ingest rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// Bytes a second, above zero.
+    /// Bytes per second. Greater than zero.
     pub bytes: u64,
-    /// Bytes at once.
+    /// The maximum burst in bytes.
     pub burst: u64,
 }
 
-/// What another node has let in during its life, and when that was heard.
+/// The total bytes that another node has admitted in its current incarnation, and when that was reported.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     boot: Boot,
@@ -29,15 +30,15 @@ struct Heard {
     at: Duration,
 }
 
-/// What may still come. Times are since any moment that stays the same.
+/// One node's token bucket for a tenant. Times are relative to any fixed origin.
 #[derive(Clone, Debug)]
 pub struct Allowance {
-    /// Bytes; below zero where others let in what this node had not heard of.
+    /// The available bytes. Negative if other nodes admitted more than this node knew of.
     left: i128,
     at: Duration,
     spent: u64,
     others: BTreeMap<NodeId, Heard>,
-    /// What this node let in since `window_at`, and in the window before.
+    /// The bytes that this node admitted since `window_at`, and in the previous window.
     windows: [u64; 2],
     window_at: Duration,
 }
@@ -48,7 +49,7 @@ fn wait(bytes: i128, rate: Rate) -> Duration {
 }
 
 impl Allowance {
-    /// All that may come at once.
+    /// Creates a full bucket.
     pub fn new(now: Duration, rate: Rate) -> Self {
         let left = i128::from(rate.burst);
         Self { left, at: now, spent: 0, others: BTreeMap::new(), windows: [0; 2], window_at: now }
@@ -57,7 +58,7 @@ impl Allowance {
     fn refill(&mut self, now: Duration, rate: Rate) {
         let passed = i128::try_from(now.saturating_sub(self.at).as_nanos()).unwrap_or(i128::MAX / SECOND);
         let gained = passed.saturating_mul(i128::from(rate.bytes)) / SECOND;
-        // What is less than a byte counts later.
+        // Keep the old timestamp until a whole byte has accrued, so fractions are not lost.
         if gained > 0 {
             self.left = self.left.saturating_add(gained).min(i128::from(rate.burst));
             self.at = now;
@@ -69,10 +70,8 @@ impl Allowance {
         }
     }
 
-    /// Lets so many bytes in, or says how long to wait. What is more than the burst comes in when nothing else did for long enough.
-    ///
-    /// # Errors
-    /// How long to wait.
+    /// Admits `bytes`, or returns the time to wait as the error. A request larger than the burst is admitted once the tenant has been idle
+    /// for long enough.
     pub fn take(&mut self, now: Duration, bytes: u64, rate: Rate) -> Result<(), Duration> {
         self.refill(now, rate);
         let wanted = i128::from(bytes.min(rate.burst));
@@ -89,30 +88,30 @@ impl Allowance {
         Ok(())
     }
 
-    /// How long to wait until anything may come; `None`: something may come now.
+    /// Returns the time until the bucket is nonempty, or `None` if it already is.
     pub fn waits(&mut self, now: Duration, rate: Rate) -> Option<Duration> {
         self.refill(now, rate);
         (self.left <= 0).then(|| wait(1 - self.left, rate))
     }
 
-    /// What this node has let in.
+    /// Returns the total bytes that this node has admitted.
     pub fn spent(&self) -> u64 {
         self.spent
     }
 
-    /// What this node has heard of others, with the lives of their processes.
+    /// Returns the last known incarnation and admitted bytes of every other node.
     pub fn heard(&self) -> impl Iterator<Item = (NodeId, Boot, u64)> {
         self.others.iter().map(|(node, heard)| (*node, heard.boot, heard.spent))
     }
 
-    /// Hears what another node has let in during its life, from itself or from a third. `is_new`: nothing was heard of it before in this
-    /// life of its process, so that nobody knows when it let that in.
+    /// Records the total bytes that another node has admitted in its incarnation, as reported by that node or relayed by a third. `is_new`
+    /// means that this is the first report about that incarnation, so it is unknown when the bytes were admitted.
     pub fn hear(&mut self, now: Duration, node: NodeId, told: (Boot, u64), is_new: bool, rate: Rate) {
         self.refill(now, rate);
         let (boot, spent) = told;
         let before = self.others.get(&node).copied();
         if before.is_some_and(|before| (before.boot, before.spent) > told) {
-            // It was on its way for long.
+            // Ignore an outdated report.
             return;
         }
         self.others.insert(node, Heard { boot, spent, at: now });
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_comes_at_once_and_then_the_rate() {
+    fn a_burst_is_admitted_at_once_and_then_the_rate_applies() {
         let mut allowance = Allowance::new(at(0), RATE);
         assert_eq!(allowance.take(at(0), 10_000, RATE), Ok(()));
         assert_eq!(allowance.waits(at(0), RATE), Some(at(1)));
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_more_than_the_burst_comes_in_by_itself() {
+    fn a_request_larger_than_the_burst_is_admitted_when_idle() {
         let mut allowance = Allowance::new(at(0), RATE);
         assert_eq!(allowance.take(at(0), 20_000, RATE), Ok(()));
         assert!(allowance.take(at(10_000), 1_000, RATE).is_err());
@@ -157,31 +156,31 @@ mod tests {
     }
 
     #[test]
-    fn what_others_let_in_counts_once_however_often_it_is_heard() {
+    fn bytes_admitted_by_other_nodes_count_once_despite_repeated_reports() {
         let mut allowance = Allowance::new(at(0), RATE);
         let mut hear = |boot, spent, is_new| {
             allowance.hear(at(0), NodeId(2), (Boot(boot), spent), is_new, RATE);
             allowance.left
         };
-        assert_eq!(hear(1, 90_000, true), 10_000, "nobody knows when that was");
+        assert_eq!(hear(1, 90_000, true), 10_000, "the first report must not be charged");
         assert_eq!((hear(1, 92_000, false), hear(1, 91_000, false)), (8_000, 8_000));
-        assert_eq!(hear(2, 500, false), 7_500, "its process began anew");
+        assert_eq!(hear(2, 500, false), 7_500, "a restart resets the peer's count");
         allowance.hear(2 * ALLOWANCE_FORGOTTEN, NodeId(2), (Boot(2), 900_000), false, RATE);
-        assert_eq!(allowance.left, 10_000, "it was away for long");
+        assert_eq!(allowance.left, 10_000, "a report after a long gap must not be charged");
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn nodes_together_never_pass_the_rate_by_more_than_the_burst_times_their_number(
+        fn the_cluster_exceeds_the_rate_by_at_most_one_burst_per_node(
             requests in prop::collection::vec((0..3_usize, 0..400_u64, 1..5_000_u64), 1..400),
         ) {
             let mut nodes = [(); 3].map(|()| Allowance::new(at(0), RATE));
             let (mut now, mut told, mut all) = (0, 0, 0);
             for (node, later, bytes) in requests {
                 now += later;
-                // Each hears of the others every two seconds.
+                // The nodes exchange their counts every two seconds.
                 while told + 2_000 <= now {
                     told += 2_000;
                     let spent = nodes.each_ref().map(Allowance::spent);

@@ -1,56 +1,50 @@
-//! Decides whether an identity may perform an operation. No identity may grant or change more than it holds.
+//! Decides whether a principal may perform an operation. No principal may grant or change more access than it has.
 //!
-//! An identity is *restricted* if it is bound to tenants or limited by a selector. It may look at the cluster if it has the role for
-//! that, but it may not change the cluster: a backup, a restore or a new node reaches the records of every tenant.
+//! A principal is *restricted* if it is bound to tenants or limited by a selector. It may view the cluster if it has the required role, but
+//! may not change it, because a backup, a restore or a new node gives access to the records of every tenant.
 
 use super::{AUDIT_TENANT, AccessError, Grant, Identity, Role, TenantLimits, Token};
 
-/// What a request asks for.
+/// An operation that requires authorization.
 #[derive(Clone, Copy, Debug)]
 pub enum Operation<'a> {
-    /// Use a role within the identity's own tenants and streams, or read the state of the cluster.
+    /// Use a role within the principal's own tenants and streams, or read the state of the cluster.
     Use(Role),
     /// Use a role on the whole cluster.
     ClusterWide(Role),
     /// Create this token.
     CreateToken(&'a Token),
-    /// List or revoke a token. `None` if there is no token of the name that was given.
+    /// List or revoke a token. `None` if no token has the given name.
     ManageToken(Option<&'a Token>),
     /// Read the limits of this tenant.
     SeeLimits(&'a str),
     /// Replace the limits of a tenant.
     SetLimits {
-        /// The tenant.
         tenant: &'a str,
-        /// Its current limits.
         before: TenantLimits,
-        /// Its new limits.
         after: TenantLimits,
     },
 }
 
 impl Grant {
-    /// Whether it is bound to tenants or limited by a selector.
+    /// Returns whether the grant is bound to tenants or limited by a selector.
     pub fn is_restricted(&self) -> bool {
         !self.tenants.is_empty() || !self.matchers.is_empty()
     }
 
-    /// Whether `other` reaches only tenants and streams that this grant reaches.
+    /// Returns whether `other` covers only tenants and streams that this grant covers.
     ///
     /// Selectors are compared matcher by matcher, so a narrower selector that is written differently is not recognized.
     fn contains(&self, other: &Self) -> bool {
         let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
-        // A selector does not limit what is sent.
+        // A selector does not restrict writes.
         let only_sends = other.roles.iter().all(|role| *role == Role::Write);
         tenants && (only_sends || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
     }
 }
 
 impl Identity {
-    /// Decides whether this identity may perform the operation.
-    ///
-    /// # Errors
-    /// What the identity lacks.
+    /// Checks that this principal may perform the operation.
     pub fn authorize(&self, operation: Operation<'_>) -> Result<(), AccessError> {
         let name = || self.name.to_string();
         let require = |holds: bool, error: &dyn Fn() -> AccessError| if holds { Ok(()) } else { Err(error()) };

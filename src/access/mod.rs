@@ -1,7 +1,7 @@
-//! Who may do what: roles, what somebody is granted, and what follows from it for a request.
+//! Access control: roles, grants, and their effect on requests.
 //!
-//! An [`Identity`] is what a token, a certificate or a signed claim came to. It says what its holder may do, whose records it may
-//! touch, and which streams it sees. This room knows no requests and no routes; `cluster` keeps the tokens.
+//! An [`Identity`] is the result of authenticating a token, certificate or JWT. It determines the caller's roles, tenants and visible
+//! streams. This module knows nothing about HTTP requests or routes, and `cluster` stores the tokens.
 
 mod allowance;
 mod authorize;
@@ -26,25 +26,23 @@ pub use redact::{REDACTED, TOKEN_PREFIX, contains_token, redact};
 pub use tenant::{AUDIT_TENANT, SINGLE_TENANT, TenantLimits, check_tenant};
 pub use token::{Access, Token, TokenHash};
 
-/// What somebody may do.
+/// A set of permitted actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Send records.
+    /// May send records.
     Write,
-    /// Search them.
+    /// May query records.
     Read,
-    /// See and change the nodes and the cluster.
+    /// May view and change the nodes and the cluster.
     Operate,
-    /// All of this, and say who may do what.
+    /// Includes all other roles, and may manage access.
     Admin,
 }
 
 impl Role {
-    /// All.
     pub const ALL: [Self; 4] = [Self::Write, Self::Read, Self::Operate, Self::Admin];
 
-    /// Its name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Write => "write",
@@ -66,58 +64,56 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        known.ok_or_else(|| format!("`{}` is no role, expected write, read, operate or admin", text.escape_debug()))
+        known.ok_or_else(|| format!("`{}` is not a role, expected write, read, operate or admin", text.escape_debug()))
     }
 }
 
-/// What somebody may do, and with which records.
+/// A set of roles, and the tenants and streams that they apply to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// What.
     pub roles: BTreeSet<Role>,
-    /// With whose records; none named: with everybody's.
+    /// The accessible tenants. Empty means all.
     pub tenants: BTreeSet<String>,
-    /// Which streams are seen: those that match all of these. What is sent is not narrowed.
+    /// Only streams that satisfy all of these matchers are visible. They do not restrict writes.
     pub matchers: Vec<Matcher>,
 }
 
-/// Who asks.
+/// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// What others know it by.
+    /// The name shown in errors and in the audit log.
     pub name: Arc<str>,
-    /// What it may do.
     pub grant: Grant,
-    /// When its grant ends, in nanoseconds since the Unix epoch. Only tokens of the cluster have this: the grant of a certificate or
-    /// a JWT is in the cluster file, and outlasts the credential.
+    /// The expiry of the grant, in nanoseconds since the Unix epoch. Only cluster tokens have one: the grant of a certificate or JWT is in
+    /// the cluster file and outlasts the credential.
     pub expires: Option<i64>,
 }
 
 impl Identity {
-    /// Somebody of whom nothing is asked, and who may do everything.
+    /// Returns the anonymous admin that is used when authentication is off.
     pub fn anybody() -> Self {
         Self::of_role("anybody", Role::Admin)
     }
 
-    /// Somebody with a role, in all tenants.
+    /// Returns a principal with one role in all tenants.
     pub fn of_role(name: &str, role: Role) -> Self {
         Self { name: name.into(), grant: Grant { roles: [role].into(), ..Grant::default() }, expires: None }
     }
 
-    /// Whether it has a role.
+    /// Returns whether the principal has a role. An admin has every role.
     pub fn has(&self, role: Role) -> bool {
         self.grant.roles.contains(&role) || self.grant.roles.contains(&Role::Admin)
     }
 
-    /// Whether it sees some streams alone.
+    /// Returns whether a selector limits the principal to some streams.
     pub fn is_narrowed(&self) -> bool {
         !self.grant.matchers.is_empty()
     }
 
-    /// The tenant of the records that it sends, given the tenant that the request names.
+    /// Returns the tenant to write to, given the tenant that the request names.
     ///
     /// # Errors
-    /// The tenant is not its own or is that of the audit log, or it must name one.
+    /// Fails if the tenant is not permitted or is the audit tenant, or if the principal has several tenants and the request names none.
     pub fn sends_for<'a>(&'a self, named: Option<&'a str>) -> Result<&'a str, AccessError> {
         let own = || self.grant.tenants.iter().filter(|tenant| *tenant != AUDIT_TENANT);
         let tenant = match named {
@@ -132,12 +128,12 @@ impl Identity {
         Ok(tenant)
     }
 
-    /// The tenants that it searches, as `a|b`, given those that the request names. `None` is every tenant except [`AUDIT_TENANT`].
+    /// Returns the tenants to query, as `a|b`, given those that the request names. `None` means every tenant except [`AUDIT_TENANT`].
     ///
-    /// The audit log is searched only if it is named: by the request, or by a grant for that tenant alone.
+    /// The audit log is queried only if the request names it, or if it is the grant's only tenant.
     ///
     /// # Errors
-    /// One of them is not its own, or is not a valid name.
+    /// Fails if a tenant is not permitted or has an invalid name.
     pub fn asks_of(&self, named: Option<&str>) -> Result<Option<String>, AccessError> {
         let tenants = &self.grant.tenants;
         let Some(named) = named else {

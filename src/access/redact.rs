@@ -1,21 +1,22 @@
-//! Finds tokens in text, so that one that was sent in the wrong place stays out of errors, logs and the audit log.
+//! Finds and redacts tokens in text, so that a misplaced token does not leak into errors, the server log or the audit log.
 
 use std::ops::Range;
 
-/// The start of every token that a cluster creates. People and secret scanners recognize tokens by it.
+/// The prefix of every token that a cluster creates, so that people and secret scanners can recognize it.
 pub const TOKEN_PREFIX: &str = "mpt_";
-/// Replaces a token.
+/// The replacement text for a token.
 pub const REDACTED: &str = "(hidden)";
 /// `{"` in Base64: the start of the header of a JWT.
 const JWT_PREFIX: &str = "eyJ";
-/// Fewer digits after the prefix are taken for a name. An error may quote only the start of a token.
+/// With fewer hex digits after the prefix, the text counts as a name. The minimum is low because an error may quote only the start of a
+/// token.
 const TOKEN_DIGITS_MIN: usize = 8;
 
-/// The position of the first token in the text.
+/// Returns the byte range of the first token in the text.
 fn find(text: &str) -> Option<Range<usize>> {
     let bytes = text.as_bytes();
     let run = |from: usize, fits: fn(&u8) -> bool| bytes[from..].iter().take_while(|byte| fits(byte)).count();
-    // The end of the last run that began like a JWT and was none. Skipping it keeps the search linear.
+    // The end of the last run that started like a JWT but was not one. Skipping it keeps the search linear.
     let mut no_jwt_before = 0;
     for at in 0..bytes.len() {
         if bytes[at..].starts_with(TOKEN_PREFIX.as_bytes()) {
@@ -34,12 +35,12 @@ fn find(text: &str) -> Option<Range<usize>> {
     None
 }
 
-/// Whether the text contains a token of a cluster or a JWT.
+/// Returns whether the text contains a cluster token or a JWT.
 pub fn contains_token(text: &str) -> bool {
     find(text).is_some()
 }
 
-/// The text with every token replaced by [`REDACTED`].
+/// Replaces every token in the text with [`REDACTED`].
 pub fn redact(mut text: &str) -> String {
     let mut redacted = String::with_capacity(text.len());
     while let Some(token) = find(text) {

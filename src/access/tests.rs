@@ -1,3 +1,5 @@
+//! Tests of roles, tenant resolution and token authentication.
+
 use super::*;
 use crate::limits::{TENANT_BYTES_MAX, TENANTS_PER_QUERY_MAX};
 
@@ -20,7 +22,7 @@ fn an_admin_has_every_role_and_others_have_their_own() {
 }
 
 #[test]
-fn records_are_of_the_tenant_that_is_named_or_of_the_only_one() {
+fn writes_go_to_the_named_tenant_or_the_principals_only_tenant() {
     assert_eq!(of(&[]).sends_for(None), Ok(SINGLE_TENANT));
     assert_eq!(of(&[]).sends_for(Some("a")), Ok("a"));
     assert_eq!(of(&["a"]).sends_for(None), Ok("a"));
@@ -31,7 +33,7 @@ fn records_are_of_the_tenant_that_is_named_or_of_the_only_one() {
 }
 
 #[test]
-fn a_query_looks_at_all_tenants_that_its_sender_may_touch_or_at_those_that_it_names() {
+fn a_query_covers_the_named_tenants_or_all_permitted_ones() {
     let asks =
         |identity: Identity, named| identity.asks_of(named).map(|asked| asked.unwrap_or_else(|| "all".to_owned()));
     assert_eq!(asks(of(&[]), None), Ok("all".to_owned()));
@@ -48,7 +50,7 @@ fn a_query_looks_at_all_tenants_that_its_sender_may_touch_or_at_those_that_it_na
 }
 
 #[test]
-fn a_token_is_known_until_it_expires() {
+fn a_token_is_valid_until_it_expires() {
     let token = Token { name: "ci".to_owned(), grant: of(&["a"]).grant, created: 1, expires: Some(10) };
     let access = Access { tokens: [(TokenHash([7; 32]), token)].into(), ..Access::default() };
     assert_eq!(access.identify(&TokenHash([7; 32]), 9), Ok(Identity { expires: Some(10), ..of(&["a"]) }));
@@ -58,7 +60,7 @@ fn a_token_is_known_until_it_expires() {
 }
 
 #[test]
-fn nobody_sends_to_the_audit_log() {
+fn no_principal_can_write_to_the_audit_log() {
     let refused = |identity: Identity, named| matches!(identity.sends_for(named), Err(AccessError::WritesAudit { .. }));
     assert!(refused(Identity::anybody(), Some(AUDIT_TENANT)));
     assert!(refused(of(&[AUDIT_TENANT]), None) && refused(of(&["a", AUDIT_TENANT]), Some(AUDIT_TENANT)));
@@ -66,7 +68,7 @@ fn nobody_sends_to_the_audit_log() {
 }
 
 #[test]
-fn the_audit_log_is_searched_only_by_name_and_by_an_operator_or_a_token_bound_to_it() {
+fn the_audit_log_is_queried_only_by_name_and_by_an_operator_or_a_token_bound_to_it() {
     let operator = |tenants| {
         let mut identity = of(tenants);
         identity.grant.roles.insert(Role::Operate);
@@ -82,7 +84,7 @@ fn the_audit_log_is_searched_only_by_name_and_by_an_operator_or_a_token_bound_to
 }
 
 #[test]
-fn a_token_is_not_taken_for_the_name_of_a_tenant() {
+fn a_token_is_not_accepted_as_a_tenant_name() {
     let token = format!("{TOKEN_PREFIX}{}", "7".repeat(64));
     assert_eq!(of(&[]).sends_for(Some(&token)), Err(AccessError::TenantName));
     assert_eq!(of(&["a"]).asks_of(Some(&token)), Err(AccessError::TenantName));

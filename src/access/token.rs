@@ -1,4 +1,4 @@
-//! The tokens that were given out and the limits of tenants, as every node of a cluster knows them.
+//! The issued tokens and the tenant limits, as replicated to every node of a cluster.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessError, Grant, Identity, TenantLimits};
 
-/// The SHA-256 of a token: the token itself is kept nowhere.
+/// The SHA-256 hash of a token. The token itself is never stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TokenHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
@@ -18,20 +18,19 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// A token that was given out.
+/// An issued access token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// What others know it by; no two have the same.
+    /// Unique within the cluster.
     pub name: String,
-    /// What it allows.
     pub grant: Grant,
-    /// When it was made, in nanoseconds since the Unix epoch.
+    /// The creation time, in nanoseconds since the Unix epoch.
     pub created: i64,
-    /// When it ends; `None`: when it is revoked.
+    /// The expiry time, or `None` if the token is valid until revoked.
     pub expires: Option<i64>,
 }
 
-/// Who may do what in a cluster, and how much.
+/// The tokens and tenant limits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub(crate) tokens: BTreeMap<TokenHash, Token>,
@@ -45,25 +44,25 @@ impl FromIterator<(TokenHash, Token)> for Access {
 }
 
 impl Access {
-    /// Whether nothing was ever set.
+    /// Returns whether there are no tokens and no tenant limits.
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty() && self.tenants.is_empty()
     }
 
-    /// The tokens, in no order that means anything.
+    /// Returns the tokens in arbitrary order.
     pub fn tokens(&self) -> impl Iterator<Item = &Token> {
         self.tokens.values()
     }
 
-    /// The tenants that have limits, by name.
+    /// Returns the tenants that have limits.
     pub fn tenants(&self) -> &BTreeMap<String, TenantLimits> {
         &self.tenants
     }
 
-    /// Who shows a token.
+    /// Authenticates a token by its hash.
     ///
     /// # Errors
-    /// `Unknown` or `Expired`.
+    /// Returns `Unknown` or `Expired`.
     pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Identity, AccessError> {
         let Token { name, grant, expires, .. } = self.tokens.get(hash).ok_or(AccessError::Unknown)?;
         if expires.is_some_and(|expires| expires <= now) {

@@ -1,6 +1,6 @@
-//! The `[[issuers]]` and `[[certificates]]` tables of a cluster file: who is let in besides those who have a token, and for what.
+//! The `[[issuers]]` and `[[certificates]]` tables of a cluster file, which grant access to JWTs and client certificates.
 //!
-//! Nodes need not agree on them at every moment: each judges whom it is asked by.
+//! Nodes may temporarily disagree on these settings, because each node authenticates its own requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +11,16 @@ use super::{ConfigError, Selector, within};
 use crate::access::{AccessError, Grant, Identity, Role, check_tenant};
 use crate::limits;
 
-/// Seconds by which clocks may differ.
+/// The tolerated clock skew, in seconds.
 const LEEWAY: i64 = 60;
-/// Claims that name somebody, the best first.
+/// The claims that can name the principal, in order of preference.
 const NAMES: [&str; 4] = ["email", "preferred_username", "name", "sub"];
-/// Claims whose text is a list separated by spaces (RFC 8693, section 4.2; `scp` is Microsoft's name for it).
+/// The claims whose value is a space-separated list (RFC 8693, section 4.2; `scp` is Microsoft's name for `scope`).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
-/// How a token is signed.
+/// A JWT signature algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "RFC 7518 and RFC 8037 have them")]
+#[allow(missing_docs, reason = "defined in RFC 7518 and RFC 8037")]
 pub enum Signature {
     RS256,
     RS384,
@@ -41,75 +41,73 @@ fn usual_scopes() -> Vec<String> {
     vec!["profile".to_owned(), "email".to_owned()]
 }
 
-/// Somebody whose signed tokens (JWT) are accepted.
+/// A trusted issuer of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Issuer {
-    /// Its URL, as `iss` has it.
+    /// The issuer URL, as it appears in `iss`.
     pub issuer: String,
-    /// What `aud` must name.
+    /// The required `aud` claim.
     pub audience: String,
-    /// How it may sign.
+    /// The accepted signature algorithms.
     #[serde(default = "usual_signatures")]
     pub algorithms: BTreeSet<Signature>,
-    /// A file with its keys (JWKS). Without one its URL says where they are.
+    /// The path of a JWKS file. If unset, the keys are discovered from the issuer URL.
     pub keys: Option<String>,
-    /// Whether people sign in to the web page there. `audience` is then the client id.
+    /// Whether users sign in to the web UI through this issuer. If so, `audience` is the client id.
     #[serde(default)]
     pub sign_in: bool,
-    /// What a sign-in asks for, beside `openid`.
+    /// The scopes requested at sign-in, in addition to `openid`.
     #[serde(default = "usual_scopes")]
     pub scopes: Vec<String>,
-    /// A file with the client secret, where the issuer wants one.
+    /// The path of a file with the client secret, if the issuer requires one.
     pub client_secret_file: Option<String>,
-    /// What its tokens allow. The first that fits counts.
+    /// The grants for this issuer's tokens. The first match applies.
     pub grants: Vec<ClaimGrant>,
 }
 
-/// What a token allows that has a claim.
+/// A grant for JWTs with matching claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClaimGrant {
-    /// The claim; without one, every token.
+    /// The claim to match. If unset, every token matches.
     pub claim: Option<String>,
-    /// What it must be, or have in its list.
+    /// The value that the claim must equal, or contain if it is a list.
     pub value: Option<String>,
-    /// Further claims that the token must have, each with this value.
+    /// Additional claims that the token must have, with their values.
     #[serde(default)]
     pub require: BTreeMap<String, ClaimValue>,
-    /// What its holder may do.
     pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
+    /// The accessible tenants. Empty means all.
     #[serde(default)]
     pub tenants: BTreeSet<String>,
-    /// A claim that names the tenants instead.
+    /// A claim that lists the tenants, overriding `tenants`.
     pub tenants_claim: Option<String>,
-    /// Which streams it sees; none: all.
+    /// Limits the visible streams. If unset, all are visible.
     pub select: Option<Selector>,
 }
 
 /// The value that a grant requires of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "expected a text, true or false; put the name of a nested claim in quotes")]
+#[serde(untagged, expecting = "expected a string, true or false; put the name of a nested claim in quotes")]
 pub enum ClaimValue {
-    /// The claim is this text, or has it in its list.
+    /// The claim must equal this string, or contain it if it is a list.
     Text(String),
-    /// The claim is this boolean. Some providers send it as text.
+    /// The claim must be this boolean. Some providers send it as a string.
     Flag(bool),
 }
 
-/// Somebody who is known by a certificate.
+/// A grant for a client certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateGrant {
     /// A name in the certificate.
     pub name: String,
-    /// What its holder may do.
     pub roles: BTreeSet<Role>,
-    /// With whose records; none: with everybody's.
+    /// The accessible tenants. Empty means all.
     #[serde(default)]
     pub tenants: BTreeSet<String>,
-    /// Which streams it sees; none: all.
+    /// Limits the visible streams. If unset, all are visible.
     pub select: Option<Selector>,
 }
 
@@ -119,20 +117,20 @@ fn grant(roles: &BTreeSet<Role>, tenants: BTreeSet<String>, select: Option<&Sele
 }
 
 impl CertificateGrant {
-    /// Who shows the certificate.
+    /// Returns the principal for a client that presents the certificate.
     pub fn identity(&self) -> Identity {
         let grant = grant(&self.roles, self.tenants.clone(), self.select.as_ref());
         Identity { name: self.name.as_str().into(), grant, expires: None }
     }
 }
 
-/// The claim at a path such as `realm_access.roles`. A name may contain dots itself, as those that are URLs do.
+/// Returns the claim at a path such as `realm_access.roles`. A claim name may itself contain dots, for example if it is a URL.
 fn claim<'c>(claims: &'c Map<String, Value>, path: &str) -> Option<&'c Value> {
     let nested = |(dot, _)| claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
     claims.get(path).or_else(|| path.match_indices('.').find_map(nested)).filter(|value| !value.is_null())
 }
 
-/// The texts of a claim: its one value, or those of its list.
+/// Returns a claim's value, or the items of its list, as strings.
 fn texts(claims: &Map<String, Value>, path: &str) -> Vec<String> {
     match claim(claims, path) {
         Some(Value::String(text)) if SPACE_SEPARATED.contains(&path) => {
@@ -166,14 +164,14 @@ impl ClaimGrant {
 }
 
 impl Issuer {
-    /// Who shows a token with these claims, whose signature, `iss` and `aud` are right. `now` is in seconds since the Unix epoch.
+    /// Returns the principal for a JWT whose signature, `iss` and `aud` have been verified. `now` is in seconds since the Unix epoch.
     ///
     /// # Errors
-    /// It is not valid now, or is granted nothing.
+    /// Fails if the token is not valid at `now` or matches no grant.
     pub fn identity(&self, claims: &Map<String, Value>, now: i64) -> Result<Identity, AccessError> {
         let refused = |why: &str| AccessError::Claims { why: why.to_owned() };
         let time = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
-        let expires = time("exp").ok_or_else(|| refused("it has no `exp`: it would be good for ever"))?;
+        let expires = time("exp").ok_or_else(|| refused("it has no `exp` claim, so it would never expire"))?;
         if expires.saturating_add(LEEWAY) <= now {
             return Err(refused("it has expired"));
         }
@@ -181,7 +179,7 @@ impl Issuer {
             return Err(refused("it is not valid yet"));
         }
         let rule = self.grants.iter().find(|grant| grant.fits(claims));
-        let rule = rule.ok_or_else(|| refused("no grant in the cluster file fits its claims"))?;
+        let rule = rule.ok_or_else(|| refused("no grant in the cluster file matches its claims"))?;
         let mut tenants = rule.tenants.clone();
         if let Some(claim) = &rule.tenants_claim {
             tenants = texts(claims, claim).into_iter().filter(|name| check_tenant(name).is_ok()).collect();
@@ -189,7 +187,7 @@ impl Issuer {
                 return Err(refused("its claims name no tenant"));
             }
         }
-        // Anybody can enter another person's address, and would appear under it in the audit log.
+        // Ignore an unverified email address. A user could enter someone else's and appear under it in the audit log.
         let is_unverified = has_value(claims, "email_verified", "false");
         let mut names = NAMES.iter().filter(|name| **name != "email" || !is_unverified);
         let name = names.find_map(|name| claims.get(*name)?.as_str()).unwrap_or("somebody");
@@ -198,27 +196,27 @@ impl Issuer {
     }
 }
 
-/// Refuses what could not be meant.
+/// Validates the issuers and grants.
 pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateGrant]) -> Result<(), ConfigError> {
     let wrong = |why: String| ConfigError::Access { file: file.to_owned(), why };
     within(file, "issuers", issuers.len() as u64, 0, limits::ISSUERS_MAX as u64)?;
     for Issuer { issuer, keys, algorithms, sign_in, .. } in issuers {
         if *sign_in && keys.is_some() {
-            return Err(wrong(format!("`sign_in` needs what `{issuer}` says at its URL: leave out `keys`")));
+            return Err(wrong(format!("`sign_in` needs the discovery document at `{issuer}`: remove `keys`")));
         }
         let local = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
         if keys.is_none() && !issuer.starts_with("https://") && !local.iter().any(|local| issuer.starts_with(local)) {
             return Err(wrong(format!(
-                "the keys of `{issuer}` can only be fetched over https://: or name a file as `keys`"
+                "the keys of `{issuer}` can only be fetched over HTTPS: use an https:// URL, or set `keys` to a file"
             )));
         }
         if algorithms.is_empty() {
-            return Err(wrong(format!("`{issuer}` may sign in no way: name `algorithms`")));
+            return Err(wrong(format!("`algorithms` of `{issuer}` is empty: list at least one signature algorithm")));
         }
     }
     let mut grants = issuers.iter().flat_map(|issuer| &issuer.grants);
     if grants.any(|grant| grant.claim.is_none() && grant.value.is_some()) {
-        return Err(wrong("a grant with `value` and without `claim` would fit every token: name the claim".to_owned()));
+        return Err(wrong("a grant with `value` but no `claim` would match every token: set `claim`".to_owned()));
     }
     let claimed = issuers.iter().flat_map(|issuer| &issuer.grants).map(|grant| (&grant.roles, &grant.tenants));
     let certified = certificates.iter().map(|grant| (&grant.roles, &grant.tenants));
@@ -227,7 +225,7 @@ pub(super) fn check(file: &str, issuers: &[Issuer], certificates: &[CertificateG
             return Err(wrong("a grant without `roles` allows nothing".to_owned()));
         }
         if let Some(tenant) = tenants.iter().find(|tenant| check_tenant(tenant).is_err()) {
-            return Err(wrong(format!("`{tenant}` is no name of a tenant")));
+            return Err(wrong(format!("`{tenant}` is not a valid tenant name")));
         }
     }
     Ok(())
@@ -255,7 +253,7 @@ mod tests {
     }
 
     fn judged(claims: Value) -> Result<Identity, String> {
-        let Value::Object(claims) = claims else { panic!("claims are an object") };
+        let Value::Object(claims) = claims else { panic!("the claims must be a JSON object") };
         issuer().identity(&claims, 1_000).map_err(|error| error.to_string())
     }
 
@@ -278,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_fits_only_if_every_required_claim_does() {
+    fn a_grant_matches_only_if_every_required_claim_matches() {
         let of = |verified: Value| {
             judged(serde_json::json!({"exp": 2_000, "email": "root@b.example", "email_verified": verified}))
         };
@@ -287,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unverified_address_does_not_name_the_holder() {
+    fn an_unverified_email_is_not_used_as_the_principal_name() {
         let claims =
             serde_json::json!({"exp": 2_000, "groups": "ops", "email": "a@b", "email_verified": false, "sub": "7"});
         assert_eq!(&*judged(claims).unwrap().name, "7");
@@ -297,11 +295,11 @@ mod tests {
     fn a_value_without_a_claim_is_refused() {
         let mut issuer = issuer();
         issuer.grants[0].claim = None;
-        assert!(check("cluster.toml", &[issuer], &[]).unwrap_err().to_string().contains("would fit every token"));
+        assert!(check("cluster.toml", &[issuer], &[]).unwrap_err().to_string().contains("would match every token"));
     }
 
     #[test]
-    fn a_token_that_is_not_good_now_or_for_nothing_is_refused() {
+    fn a_token_that_is_not_currently_valid_or_matches_no_grant_is_rejected() {
         for (claims, why) in [
             (serde_json::json!({"groups": "ops"}), "no `exp`"),
             (serde_json::json!({"exp": 900, "groups": "ops"}), "expired"),

@@ -1,4 +1,4 @@
-//! The `[[listeners]]` tables of a node file: further ports, for protocols that are no HTTP or whose clients expect a port of their own.
+//! The `[[listeners]]` tables of a node file: additional ports, for non-HTTP protocols or for clients that expect a dedicated port.
 
 use std::net::SocketAddr;
 
@@ -9,28 +9,28 @@ use crate::access::{AUDIT_TENANT, check_tenant};
 use crate::limits;
 use crate::time::Zone;
 
-/// What is spoken on a port.
+/// The protocol of an additional listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ListenerProtocol {
-    /// All that the node's own port serves, gRPC included.
+    /// Everything that the main HTTP port serves, including gRPC.
     Http,
     /// Syslog over TCP or TLS.
     Syslog,
-    /// Syslog in datagrams.
+    /// Syslog over UDP.
     SyslogUdp,
     /// Fluent forward over TCP or TLS.
     Forward,
     /// GELF over TCP or TLS.
     Gelf,
-    /// GELF in datagrams.
+    /// GELF over UDP.
     GelfUdp,
-    /// JSON objects over TCP or TLS, one on each line.
+    /// Newline-delimited JSON over TCP or TLS.
     JsonLines,
 }
 
 impl ListenerProtocol {
-    /// As the node file writes it.
+    /// Returns the name used in the node file.
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -43,47 +43,44 @@ impl ListenerProtocol {
         }
     }
 
-    /// Whether it is spoken in datagrams.
     pub fn is_udp(self) -> bool {
         matches!(self, Self::SyslogUdp | Self::GelfUdp)
     }
 }
 
-/// One further port.
+/// The configuration of an additional listener.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listener {
-    /// What is spoken there.
     pub protocol: ListenerProtocol,
-    /// Where it listens.
     pub address: SocketAddr,
-    /// Whose the records are.
+    /// The tenant that records are written to.
     pub tenant: Option<String>,
     /// Fields that become labels.
     #[serde(default)]
     pub labels: Vec<String>,
-    /// A file with the key that Fluent clients prove to know.
+    /// The path of a file with the shared key that Fluent clients authenticate with.
     pub shared_key_file: Option<String>,
-    /// Whether everybody who reaches it may send, also without TLS.
+    /// Whether any client that can reach the port may send, even without TLS.
     #[serde(default)]
     pub insecure: bool,
-    /// Whether an HTTP request without a key is a retry if an equal body was stored. Absent means that it is.
+    /// Whether an HTTP request without an idempotency key counts as a retry if an identical body was stored. Defaults to true.
     pub dedup: Option<bool>,
-    /// The zone of timestamps that name none. Absent means the node's zone for syslog, and UTC for all other protocols.
+    /// The time zone of timestamps that have none. Defaults to the node's time zone for syslog, and UTC for all other protocols.
     pub timezone: Option<String>,
-    /// Whether every record gets the time of arrival instead of its own.
+    /// Whether to replace every record's timestamp with its arrival time.
     #[serde(default)]
     pub arrival_time: bool,
 }
 
-/// How the node's own port is secured.
+/// The security settings of the node's main HTTP port.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Secured {
-    /// Whether it may be an address that others reach.
+    /// Whether the port may be reachable from other hosts.
     pub(super) open: bool,
-    /// Whether clients must say who they are.
+    /// Whether clients must authenticate.
     pub(super) asks: bool,
-    /// Whether clients must speak TLS.
+    /// Whether clients must use TLS.
     pub(super) tls: bool,
 }
 
@@ -93,37 +90,38 @@ impl Listener {
         let rules = [
             (
                 is_http && (self.tenant.is_some() || !self.labels.is_empty() || self.insecure),
-                "it is like the node's own port, and takes no `tenant`, `labels` or `insecure`",
+                "an HTTP listener behaves like the main port, and does not accept `tenant`, `labels` or `insecure`",
             ),
             (
                 self.shared_key_file.is_some() && self.protocol != ListenerProtocol::Forward,
-                "`shared_key_file` is for the protocol \"forward\" alone",
+                "`shared_key_file` is only for the protocol \"forward\"",
             ),
             (
                 self.dedup.is_some() && !is_http,
-                "`dedup` is only for the protocol \"http\"; other ports store equal messages each time",
+                "`dedup` is only for the protocol \"http\"; other listeners do not deduplicate messages",
             ),
-            (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is no name of a tenant"),
-            (self.tenant.as_deref() == Some(AUDIT_TENANT), "only nodes write to the tenant `audit`: name another"),
+            (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is not a valid tenant name"),
+            (self.tenant.as_deref() == Some(AUDIT_TENANT), "only nodes write to the tenant `audit`: choose another tenant"),
             (
                 self.timezone.as_ref().is_some_and(|name| name.parse::<Zone>().is_err()),
                 "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
             ),
-            (self.labels.len() > limits::LABELS_MAX, "`labels` names more than a stream may have"),
+            (self.labels.len() > limits::LABELS_MAX, "`labels` lists more labels than a stream may have"),
             (
                 self.protocol.is_udp() && (node.asks || node.tls) && !self.insecure,
-                "UDP has no TLS and tells nobody's name. Use TCP, or set `insecure = true` in this table",
+                "UDP has no TLS or authentication. Use TCP, or set `insecure = true` in this table",
             ),
             (
                 !self.address.ip().is_loopback() && !node.open && !self.insecure,
-                "others can reach it. Secure the node with `millpond certs create`, bind 127.0.0.1, or set `insecure = true`",
+                "it is reachable from other hosts. Secure the node with `millpond certs create`, bind 127.0.0.1, or set `insecure = \
+                 true`",
             ),
         ];
         rules.into_iter().find_map(|(broken, why)| broken.then_some(why))
     }
 }
 
-/// Refuses what could not be meant, and what would open a secured node unasked.
+/// Validates the listeners, and rejects any that would bypass the node's security without opting in.
 pub(super) fn check(file: &str, listeners: &[Listener], node: Secured) -> Result<(), ConfigError> {
     within(file, "listeners", listeners.len() as u64, 0, limits::LISTENERS_MAX as u64)?;
     let flawed = listeners.iter().find_map(|listener| Some((listener, listener.flaw(node)?)));
@@ -143,20 +141,20 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_takes_a_zone_by_name_or_by_offset() {
+    fn a_listener_accepts_a_time_zone_name_or_offset() {
         let of = |zone| refusal("", &format!("protocol = 'syslog', address = '127.0.0.1:514', timezone = '{zone}'"));
         assert_eq!(["Asia/Shanghai", "UTC", "-03:00"].map(of), ["", "", ""]);
         assert!(of("Mars/Olympus").contains("`timezone` must be"));
     }
 
     #[test]
-    fn a_listener_opens_no_node_unless_it_says_so() {
+    fn an_unsecured_listener_requires_the_insecure_setting() {
         let secured = "authentication = true\ntls = { certificate = 'a', key = 'b', authority = 'c' }";
         let (tcp, udp) =
             ("protocol = 'syslog', address = '0.0.0.0:514'", "protocol = 'gelf-udp', address = '0.0.0.0:9'");
-        assert!(refusal("", tcp).contains("others can reach it"));
+        assert!(refusal("", tcp).contains("reachable from other hosts"));
         assert!(refusal(secured, udp).contains("UDP has no TLS"));
-        assert!(refusal("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("takes no"));
+        assert!(refusal("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept"));
         assert_eq!(refusal(secured, tcp) + &refusal(secured, &format!("{udp}, insecure = true")), "");
     }
 }

@@ -1,19 +1,18 @@
-//! Hosts and origins, as requests and settings write them, brought to one form: two that mean the same are equal.
-//!
-//! It does not know who may do what.
+//! Parses and normalizes the hosts and origins in requests and settings, so that equivalent ones compare equal. This module makes no access
+//! decisions.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
 use serde::Deserialize;
 
-/// A host: its IP address, or its name in small letters without the dot of the root.
+/// An IP address, or a lowercase host name without a trailing dot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Host {
-    /// An address, which nobody can make to mean another machine.
+    /// An IP address, which DNS cannot redirect to another host.
     Address(IpAddr),
-    /// A name, which means what somebody's name server says.
+    /// A host name, whose meaning depends on DNS.
     Name(String),
 }
 
@@ -32,7 +31,7 @@ impl Host {
         named.then(|| Self::Name(name.to_ascii_lowercase()))
     }
 
-    /// Whether it means the machine itself, whatever a name server says.
+    /// Returns whether this is the local host regardless of DNS.
     pub fn is_localhost(&self) -> bool {
         match self {
             Self::Address(address) => address.is_loopback(),
@@ -55,25 +54,24 @@ impl TryFrom<String> for Host {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let expected = "expected its name alone, such as \"logs.example.com\", without scheme and port";
-        Self::parse(&text).ok_or_else(|| format!("`{}` is no host, {expected}", text.escape_debug()))
+        let expected = "expected only a host name, such as \"logs.example.com\", without scheme and port";
+        Self::parse(&text).ok_or_else(|| format!("`{}` is not a valid host, {expected}", text.escape_debug()))
     }
 }
 
-/// What a request is sent to, as its `Host` header says: a host, and a port where it is not that of the scheme.
+/// The value of a `Host` header: a host and an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authority {
-    /// The host.
     pub host: Host,
-    /// The port, where it is written.
+    /// The port, if it is explicit.
     pub port: Option<u16>,
 }
 
 impl Authority {
-    /// Reads `host`, `host:port` or `[address]:port`.
+    /// Parses `host`, `host:port` or `[address]:port`.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, port) = match text.rsplit_once(':') {
-            // The last colon of `[::1]` stands within the address.
+            // The last colon of `[::1]` is part of the address.
             Some((host, port)) if !port.ends_with(']') => (host, port),
             _ => (text, ""),
         };
@@ -82,7 +80,7 @@ impl Authority {
     }
 }
 
-/// Where a web page comes from, as browsers say it in `Origin`: scheme, host and port.
+/// The value of an `Origin` header: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Origin {
@@ -91,7 +89,7 @@ pub struct Origin {
     port: Option<u16>,
 }
 
-/// The port that an address has which names none.
+/// Returns the default port of a scheme.
 fn usual_port(scheme: &str) -> Option<u16> {
     match scheme {
         "http" => Some(80),
@@ -101,7 +99,7 @@ fn usual_port(scheme: &str) -> Option<u16> {
 }
 
 impl Origin {
-    /// Reads the header. `null`, which pages of no origin send, is none.
+    /// Parses an `Origin` header. Returns `None` for the opaque origin `null`.
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, authority) = text.split_once("://")?;
         let fine = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
@@ -113,10 +111,10 @@ impl Origin {
         Some(Self { scheme, host, port })
     }
 
-    /// Whether a page of this origin was served by who is asked as `asked`.
+    /// Returns whether this origin is the server addressed as `asked`.
     ///
-    /// Before a node that speaks HTTP there may be a proxy that speaks TLS, so either scheme will do; a port that is not
-    /// written is then that of the page's scheme.
+    /// Either HTTP scheme matches, because a TLS-terminating proxy may be in front of the node. A missing port means the default port of
+    /// the origin's scheme.
     pub fn is_of(&self, asked: &Authority) -> bool {
         let usual = usual_port(&self.scheme);
         usual.is_some() && self.host == asked.host && self.port == asked.port.or(usual)
@@ -138,9 +136,9 @@ impl TryFrom<String> for Origin {
 
     fn try_from(text: String) -> Result<Self, String> {
         let expected = "expected scheme, host and port as a browser shows them, such as \"https://shop.example.com\"";
-        // As it is copied from the address bar.
+        // Allow the trailing slash of a URL copied from the address bar.
         let origin = Self::parse(text.strip_suffix('/').unwrap_or(&text));
-        origin.ok_or_else(|| format!("`{}` is no origin, {expected}", text.escape_debug()))
+        origin.ok_or_else(|| format!("`{}` is not a valid origin, {expected}", text.escape_debug()))
     }
 }
 
@@ -155,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_the_same_host_and_port_is_the_node_s_own() {
+    fn an_origin_with_the_same_host_and_port_is_same_origin() {
         for (origin, host) in [
             ("http://127.0.0.1:3100", "127.0.0.1:3100"),
             ("http://LOCALHOST:3100", "localhost:3100"),
@@ -171,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_page_is_foreign() {
+    fn any_other_origin_is_cross_origin() {
         for (origin, host) in [
             ("null", "127.0.0.1:3100"),
             ("", "127.0.0.1:3100"),
@@ -191,12 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_an_address_or_a_name_and_nothing_else() {
+    fn only_ip_addresses_and_host_names_parse_as_hosts() {
         let host = |text: &str| Authority::parse(text).map(|authority| (authority.host.to_string(), authority.port));
         assert_eq!(host("[::1]"), Some(("[::1]".to_owned(), None)));
         assert_eq!(host("node_1:80"), Some(("node_1".to_owned(), Some(80))));
-        assert_eq!(host("a:"), Some(("a".to_owned(), None)), "an empty port is that of the scheme");
-        assert_eq!(host("127.0.0.1.:80"), Some(("127.0.0.1".to_owned(), Some(80))), "as browsers read it");
+        assert_eq!(host("a:"), Some(("a".to_owned(), None)), "an empty port means the default port");
+        assert_eq!(host("127.0.0.1.:80"), Some(("127.0.0.1".to_owned(), Some(80))), "browsers ignore a trailing dot");
         for wrong in
             ["", ":80", ".", "..", "a..b", "a:b", "a:99999", "::1", "[::1", "[a]:1", "[127.0.0.1]", "a/b", "a b", "ä"]
         {
@@ -209,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_read_is_read_again_as_it_is_shown(text in "(http|https|app)://(\\[::[0-9a-f]{1,4}\\]|[a-zA-Z0-9._-]{1,9})(:[0-9]{1,5})?") {
+        fn an_origin_round_trips_through_display(text in "(http|https|app)://(\\[::[0-9a-f]{1,4}\\]|[a-zA-Z0-9._-]{1,9})(:[0-9]{1,5})?") {
             if let Some(origin) = Origin::parse(&text) {
                 prop_assert_eq!(Origin::parse(&origin.to_string()), Some(origin));
             }

@@ -1,9 +1,8 @@
-//! The `[retention]` table of a cluster file: how long records are kept, and for which streams they are shown for a
-//! shorter time.
+//! The `[retention]` table of a cluster file: how long records are kept, and which streams are visible for a shorter time.
 //!
-//! Nodes need not agree on it at every moment: what is dropped is decided by the leader of each shard by its own file, and
-//! every replica follows; what a query hides and what intake refuses is decided by the node that is asked. So it can be
-//! changed one node after the other.
+//! Nodes may temporarily disagree on these settings, so they can be changed one node at a time. Each shard's leader decides from its own
+//! file what to delete, and its replicas follow. The node that handles a request decides which records a query hides and which writes are
+//! rejected.
 
 use std::fmt;
 
@@ -16,7 +15,7 @@ use crate::query::parser::parse_selector;
 use crate::query::pattern::StreamPattern;
 use crate::retention::{Policy, Rule};
 
-/// The `[retention]` table as it is written.
+/// The raw `[retention]` table.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetentionFile {
@@ -26,28 +25,28 @@ pub struct RetentionFile {
     rules: Vec<RetentionRule>,
 }
 
-/// How long records are kept.
+/// The resolved retention settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RetentionSettings {
-    /// A sealed segment is dropped once its newest record is older; intake refuses records that are older. `None`: never.
+    /// A sealed segment is deleted once its newest record is older than this, and older records are rejected on ingest. `None` means no
+    /// limit.
     pub age: Option<Span>,
-    /// Sealed bytes of all shards together, one copy of each counted, so that a cluster with three copies holds three
-    /// times as much. Each shard may hold an even share; past it its oldest segments are dropped, all but the newest. `None`: any
-    /// number.
+    /// The limit on the sealed bytes of all shards, before replication: with replication factor 3, the cluster stores three times as much.
+    /// Each shard gets an equal share, above which its oldest segments are deleted, except for the newest. `None` means no limit.
     pub bytes: Option<ByteSize>,
-    /// Streams whose records are shown for a shorter time. Where several match, the shortest counts.
+    /// Shorter visibility periods for some streams. If several rules match, the shortest applies.
     pub rules: Vec<RetentionRule>,
 }
 
-/// How long the records of some streams are shown.
+/// Limits how long the records of matching streams are visible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetentionRule {
-    /// Which streams, as in LogQL.
+    /// A LogQL stream selector.
     pub selector: Selector,
-    /// How old a record may be that queries and tails show.
+    /// The maximum age of the records that queries and tails return.
     pub age: Span,
-    /// Whose streams; by default everyone's.
+    /// The tenant that the rule applies to. If unset, it applies to all.
     pub tenant: Option<String>,
 }
 
@@ -60,7 +59,6 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// What it selects by.
     pub fn matchers(&self) -> &[Matcher] {
         &self.matchers
     }
@@ -73,7 +71,7 @@ impl TryFrom<String> for Selector {
         let matchers = parse_selector(&text).map_err(|error| format!("`{text}`: {error}"))?;
         StreamPattern::new(&matchers).map_err(|error| format!("`{text}`: {error}"))?;
         if matchers.is_empty() {
-            return Err(format!("`{text}` selects every stream: set `age` of the retention instead"));
+            return Err(format!("`{text}` selects every stream: set `age` in `[retention]` instead"));
         }
         Ok(Self { text, matchers })
     }
@@ -111,7 +109,7 @@ impl RetentionFile {
 }
 
 impl RetentionSettings {
-    /// What it asks of a cluster of so many shards.
+    /// Returns the retention policy for a cluster with this many shards.
     pub fn policy(&self, shards: u32) -> Policy {
         let rule = |RetentionRule { selector, age, tenant }: &RetentionRule| Rule {
             tenant: tenant.clone(),
@@ -126,7 +124,7 @@ impl RetentionSettings {
     }
 }
 
-/// One line a setting, the same in every version: what nodes compare hashes of.
+/// Writes one line per setting. Nodes compare hashes of this output, so it must be the same in every version.
 impl fmt::Display for RetentionSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(age) = self.age {

@@ -1,3 +1,5 @@
+//! Tests of configuration parsing and validation.
+
 use proptest::prelude::*;
 
 use super::values::measured;
@@ -26,7 +28,7 @@ fn refused(node: &str, cluster: &str) -> String {
 }
 
 #[test]
-fn nothing_configured_is_one_node_on_loopback() {
+fn the_default_is_one_node_on_loopback() {
     let config = Config::single();
     assert_eq!(config.node.http, SocketAddr::from(([127, 0, 0, 1], 3100)));
     assert_eq!(config.node.peer, None);
@@ -47,11 +49,11 @@ fn a_node_takes_its_addresses_from_the_cluster() {
 }
 
 #[test]
-fn the_fingerprint_is_the_same_everywhere_and_names_every_cluster_setting_that_differs() {
+fn the_fingerprint_is_stable_and_identifies_each_differing_setting() {
     let of = |node: &str, cluster: &str| resolve(node, cluster).unwrap().cluster.fingerprint();
     let first = of("id = 1", CLUSTER);
-    assert_eq!(first, 15_884_949_491_739_511_267, "a change of this value keeps old and new nodes apart");
-    assert_eq!(first, of("id = 3\ndata = \"elsewhere\"", CLUSTER), "a node's own settings do not count");
+    assert_eq!(first, 15_884_949_491_739_511_267, "changing this value prevents old and new nodes from connecting");
+    assert_eq!(first, of("id = 3\ndata = \"elsewhere\"", CLUSTER), "node settings must not affect the fingerprint");
     let prints = |cluster: &str| resolve("id = 1", cluster).unwrap().cluster.key_prints();
     let as_it_is = prints(CLUSTER);
     for (from, to, key, lasting) in [
@@ -90,7 +92,7 @@ rules = [
 "#;
 
 #[test]
-fn retention_is_by_age_by_bytes_of_one_copy_and_by_rules() {
+fn retention_has_an_age_limit_a_size_limit_and_rules() {
     assert_eq!(Config::single().cluster.retention.policy(16), Policy::default());
     let config = resolve("id = 1", &format!("{CLUSTER}{RETENTION}")).unwrap();
     let policy = config.cluster.retention.policy(config.cluster.shards);
@@ -101,7 +103,7 @@ fn retention_is_by_age_by_bytes_of_one_copy_and_by_rules() {
     let shown = config.to_toml();
     assert!(shown.contains("age = \"30d\"") && shown.contains("dev-.+"), "{shown}");
     for (from, to, expected) in [
-        ("\"30d\"", "\"10ms\"", "`retention.age (ms)` is 10, it must be from 1000"),
+        ("\"30d\"", "\"10ms\"", "`retention.age (ms)` is 10, but must be from 1000"),
         ("\"512 GiB\"", "\"1 KiB\"", "`retention.bytes` is 1024"),
         ("{app=\"debug\"}", "{app=}", "parse error at line 1, col 6"),
         ("{app=\"debug\"}", "{}", "`{}` selects every stream: set `age`"),
@@ -134,23 +136,23 @@ fn settings_that_contradict_each_other_are_refused() {
         ("id = 1", "node-2", "node-1", "the same name `node-1`"),
         ("id = 1", "3102", "3101", "the same address `127.0.0.1:3101`"),
         ("id = 1", "id = 1", "id = 0", "`nodes.id` is 0"),
-        ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 4", "`replication` is 4, it must be 1, 3 or 5"),
-        ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 5", "no more than there are nodes (3)"),
+        ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 4", "`replication` is 4, but must be 1, 3 or 5"),
+        ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 5", "at most the number of nodes (3)"),
         ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 2", "`replication` is 2"),
         (
             "id = 1",
             "name = \"three\"",
             "name = \"three\"\nrehome_after = \"1s\"",
-            "`rehome_after (ms)` is 1000, it must be from 2000",
+            "`rehome_after (ms)` is 1000, but must be from 2000",
         ),
-        ("id = 1", "3102\"", "3102\", zone = \"\"", "`` is no name"),
+        ("id = 1", "3102\"", "3102\", zone = \"\"", "`` is not a valid name"),
         ("id = 1", "name = \"three\"", "name = \"three\"\nshards = 0", "`shards` is 0"),
         ("id = 1", "127.0.0.1:4101", "alpha.example:4101", "set `peer` to the address to bind"),
         (
             "id = 1\n[limits]\nwal_bytes_max = \"1 MiB\"",
             "",
             "",
-            "`limits.wal_bytes_max` is 1 MiB, it must be at least 256 MiB",
+            "`limits.wal_bytes_max` is 1 MiB, but must be at least 256 MiB",
         ),
         ("id = 1\n[limits]\nsealing_bytes_max = \"1 KiB\"", "", "", "`limits.sealing_bytes_max` is 1 KiB"),
         ("id = 1\n[limits]\ndisk_refuse_percent = 101", "", "", "`limits.disk_refuse_percent` is 101"),
@@ -163,7 +165,7 @@ fn settings_that_contradict_each_other_are_refused() {
 }
 
 #[test]
-fn a_schedule_of_backups_has_a_store_and_bounds() {
+fn the_backup_url_and_schedule_are_validated() {
     let with = |backup: &str| CLUSTER.replace("# backup", &format!("[backup]\n{backup}"));
     let schedule = |backup: &str| resolve("id = 1", &with(backup)).unwrap().cluster.backup.unwrap();
     let chosen = schedule("url = \"s3://bucket/a/b/\"\nevery = \"1h\"\nkeep = 3");
@@ -177,7 +179,7 @@ fn a_schedule_of_backups_has_a_store_and_bounds() {
         ["", "bucket", "file://relative", "file:///a/../b", "s3://", "s3:///x", "s3://b/../c", "s3://a b", "gs://b"]
     {
         let message = refused("id = 1", &with(&format!("url = \"{url}\"")));
-        assert!(message.contains("is no store"), "{url}: {message}");
+        assert!(message.contains("is not a valid backup URL"), "{url}: {message}");
     }
     for (rest, expected) in [("every = \"1s\"", "`backup.every (ms)` is 1000"), ("keep = 0", "`backup.keep` is 0")] {
         let message = refused("id = 1", &with(&format!("url = \"s3://b\"\n{rest}")));
@@ -186,7 +188,7 @@ fn a_schedule_of_backups_has_a_store_and_bounds() {
 }
 
 #[test]
-fn an_address_that_others_can_reach_needs_a_word_of_consent() {
+fn a_non_loopback_address_requires_the_insecure_setting() {
     let open = "id = 1\nhttp = \"0.0.0.0:3100\"\n";
     let message = refused(open, CLUSTER);
     assert!(message.contains("0.0.0.0:3100") && message.contains("--insecure"), "{message}");
@@ -194,7 +196,7 @@ fn an_address_that_others_can_reach_needs_a_word_of_consent() {
 }
 
 #[test]
-fn a_node_knows_the_hosts_that_its_files_name() {
+fn hosts_include_every_host_in_the_configuration() {
     let cluster = CLUSTER.replace("127.0.0.1:3102", "Logs-2.example:3102");
     let node = "id = 1\nhosts = [\"logs.example.com\"]\nallowed_origins = [\"https://Shop.example.com:443/\"]";
     let config = resolve(node, &cluster).unwrap();
@@ -203,11 +205,11 @@ fn a_node_knows_the_hosts_that_its_files_name() {
     let shown = config.to_toml();
     assert!(shown.contains("allowed_origins = [\"https://shop.example.com\"]"), "{shown}");
     for (node, expected) in [
-        ("hosts = [\"http://a:1\"]", "`http://a:1` is no host, expected its name alone"),
-        ("hosts = [\"a:1\"]", "`a:1` is no host"),
-        ("allowed_origins = [\"*\"]", "`*` is no origin, expected scheme, host and port"),
-        ("allowed_origins = [\"null\"]", "`null` is no origin"),
-        ("allowed_origins = [\"https://a/b\"]", "`https://a/b` is no origin"),
+        ("hosts = [\"http://a:1\"]", "`http://a:1` is not a valid host, expected only a host name"),
+        ("hosts = [\"a:1\"]", "`a:1` is not a valid host"),
+        ("allowed_origins = [\"*\"]", "`*` is not a valid origin, expected scheme, host and port"),
+        ("allowed_origins = [\"null\"]", "`null` is not a valid origin"),
+        ("allowed_origins = [\"https://a/b\"]", "`https://a/b` is not a valid origin"),
     ] {
         let message = refused(&format!("id = 1\n{node}"), CLUSTER);
         assert!(message.contains(expected), "{message}");
@@ -215,7 +217,7 @@ fn a_node_knows_the_hosts_that_its_files_name() {
 }
 
 #[test]
-fn a_node_may_say_which_zone_it_is_in_and_a_cluster_when_replicas_move() {
+fn zones_and_rebalancing_are_configurable() {
     let cluster = CLUSTER.replace("3102\"", "3102\", zone = \"b\"");
     let cluster = cluster.replace("name = \"three\"", "name = \"three\"\nrehome_after = \"5s\"\nrebalance = false");
     let config = resolve("id = 2", &cluster).unwrap();
@@ -227,7 +229,7 @@ fn a_node_may_say_which_zone_it_is_in_and_a_cluster_when_replicas_move() {
 }
 
 #[test]
-fn the_settings_shown_hide_the_cookie() {
+fn the_printed_settings_redact_the_cookie() {
     let cluster = CLUSTER.replace("name = \"three\"", "name = \"three\"\ncookie = \"s3cret\"");
     let config = resolve("id = 1", &cluster).unwrap();
     let shown = config.to_toml();
@@ -237,7 +239,7 @@ fn the_settings_shown_hide_the_cookie() {
 }
 
 #[test]
-fn sizes_and_times_are_read_with_their_unit() {
+fn sizes_and_durations_are_parsed_with_their_unit() {
     let units = [("", 1), ("KiB", 1 << 10)];
     assert_eq!(measured("12", &units), Some(12));
     assert_eq!(measured(" 2 kib ", &units), Some(2048));
@@ -250,13 +252,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn any_text_is_read_or_refused_and_never_panics(text in "\\PC{0,200}|[a-z_]{1,12} = [\"0-9a-zA-Z.: \\[\\]\n]{0,40}") {
+    fn arbitrary_text_never_causes_a_panic(text in "\\PC{0,200}|[a-z_]{1,12} = [\"0-9a-zA-Z.: \\[\\]\n]{0,40}") {
         let _ = NodeFile::parse(&text, "node.toml").map(|node| node.resolve("node.toml", None));
         let _ = ClusterFile::parse(&text, "cluster.toml").map(|cluster| cluster.resolve("cluster.toml"));
     }
 
     #[test]
-    fn a_size_is_read_back_as_it_is_shown(bytes in 0_u64..=u64::from(u32::MAX) * 1024) {
+    fn a_size_round_trips_through_display(bytes in 0_u64..=u64::from(u32::MAX) * 1024) {
         let units = [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
         prop_assert_eq!(measured(&ByteSize(bytes).to_string(), &units), Some(bytes));
     }

@@ -1,23 +1,23 @@
-//! The `[tls]` table of a node file: what a node shows, whom it believes, and who must speak TLS.
+//! The `[tls]` table of a node file: the node's certificates, its trusted CA, and which connections require TLS.
 
 use serde::{Deserialize, Serialize};
 
 use super::ConfigError;
 
-/// Who speaks TLS on a listener.
+/// The TLS requirement of a listener.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TlsMode {
-    /// Nobody.
+    /// Accept only plaintext.
     Off,
-    /// Whoever can: while a cluster changes over.
+    /// Accept both TLS and plaintext, while a cluster migrates.
     Both,
-    /// Everybody.
+    /// Accept only TLS.
     #[default]
     Only,
 }
 
-/// The `[tls]` table as it is written.
+/// The raw `[tls]` table.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFile {
@@ -30,27 +30,27 @@ pub struct TlsFile {
     clients_key: Option<String>,
 }
 
-/// How a node speaks TLS. All files are PEM.
+/// The resolved TLS settings of a node. All files are PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TlsSettings {
-    /// What the node shows to other nodes: its certificate, and those between it and its authority.
+    /// The certificate chain that the node presents to other nodes.
     pub certificate: String,
-    /// The private key of that.
+    /// The private key of `certificate`.
     pub key: String,
-    /// Who vouches for the nodes of the cluster, and for clients that show a certificate.
+    /// The CA that verifies node and client certificates.
     pub authority: String,
-    /// Between nodes.
+    /// The mode for connections between nodes.
     pub nodes: TlsMode,
-    /// Between clients and this node.
+    /// The mode for client connections.
     pub clients: TlsMode,
-    /// What the node shows to clients, where that is something else.
+    /// The certificate chain presented to clients, if it differs from `certificate`.
     pub clients_certificate: Option<String>,
-    /// The private key of that.
+    /// The private key of `clients_certificate`.
     pub clients_key: Option<String>,
 }
 
 impl TlsSettings {
-    /// The certificate and the key that clients are shown.
+    /// Returns the paths of the certificate and key used for client connections.
     pub fn shown_to_clients(&self) -> (&str, &str) {
         match (&self.clients_certificate, &self.clients_key) {
             (Some(certificate), Some(key)) => (certificate, key),
@@ -60,7 +60,7 @@ impl TlsSettings {
 }
 
 impl TlsFile {
-    /// The same with other paths: those in a file are relative to it.
+    /// Maps every file path through `place`. Paths in a node file are relative to that file.
     #[must_use]
     pub fn with_paths(self, place: impl Fn(String) -> String) -> Self {
         let Self { certificate, key, authority, nodes, clients, clients_certificate, clients_key } = self;

@@ -1,6 +1,4 @@
-//! The values that settings are made of: sizes, times, addresses, names, and how each is read and shown.
-//!
-//! They do not know which settings there are.
+//! The value types of settings, with their parsing and formatting: sizes, durations, addresses and names.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,7 +10,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::origin::{Authority, Host, Origin};
 use crate::limits::BACKUP_URL_BYTES_MAX;
 
-/// A count of bytes: a number, or a text such as `"64 MiB"`.
+/// A size in bytes, written as a number or as a string such as `"64 MiB"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
@@ -27,7 +25,7 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// A length of time: a text such as `"30s"`, `"15m"`, `"2h"` or `"7d"`.
+/// A duration, written as a string such as `"30s"`, `"15m"`, `"2h"` or `"7d"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
@@ -43,7 +41,7 @@ impl fmt::Display for Span {
     }
 }
 
-/// A number and its unit, multiplied out; `None` where the form is wrong or the product too large.
+/// Parses a number with a unit and returns their product, or `None` if the text is malformed or the product overflows.
 pub(super) fn measured(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
@@ -59,7 +57,7 @@ impl Visitor<'_> for ByteSizeVisitor {
     type Value = ByteSize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a count of bytes such as 1048576 or \"64 MiB\"")
+        f.write_str("a size in bytes such as 1048576 or \"64 MiB\"")
     }
 
     fn visit_i64<E: de::Error>(self, value: i64) -> Result<ByteSize, E> {
@@ -88,7 +86,7 @@ impl Visitor<'_> for SpanVisitor {
     type Value = Span;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a length of time such as \"30s\", \"15m\", \"2h\" or \"7d\"")
+        f.write_str("a duration such as \"30s\", \"15m\", \"2h\" or \"7d\"")
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<Span, E> {
@@ -104,18 +102,16 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// Where others find a listener: `host:port`, the host a name or an IP address.
+/// An advertised address, `host:port`, where the host is a name or an IP address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub struct HostPort(pub(super) String);
 
 impl HostPort {
-    /// The address as it is written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Its host.
     pub fn host(&self) -> Option<Host> {
         Authority::parse(&self.0).map(|authority| authority.host)
     }
@@ -138,7 +134,7 @@ impl TryFrom<String> for HostPort {
         });
         match host_and_port {
             Some(_) => Ok(Self(text)),
-            None => Err(format!("`{text}` is no address, expected `host:port` such as \"127.0.0.1:3100\"")),
+            None => Err(format!("`{text}` is not a valid address, expected `host:port` such as \"127.0.0.1:3100\"")),
         }
     }
 }
@@ -149,7 +145,6 @@ impl TryFrom<String> for HostPort {
 pub struct Name(pub(super) String);
 
 impl Name {
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -169,36 +164,33 @@ impl TryFrom<String> for Name {
         if (1..=63).contains(&text.len()) && text.bytes().all(fine) {
             return Ok(Self(text));
         }
-        Err(format!("`{}` is no name, expected 1 to 63 letters, digits, `-`, `_` or `.`", text.escape_debug()))
+        Err(format!("`{}` is not a valid name, expected 1 to 63 letters, digits, `-`, `_` or `.`", text.escape_debug()))
     }
 }
 
-/// Where backups are kept: `file:///ABSOLUTE/FOLDER`, or `s3://BUCKET` with or without a prefix behind a slash.
+/// The location of backups: `file:///ABSOLUTE/DIRECTORY`, `s3://BUCKET` or `s3://BUCKET/PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub struct StoreUrl(String);
 
-/// The two kinds of stores.
+/// A parsed backup location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorePlace<'a> {
-    /// A folder, by its absolute path.
+    /// The absolute path of a directory.
     Folder(&'a str),
-    /// A bucket that speaks S3.
+    /// An S3-compatible bucket.
     Bucket {
-        /// Its name.
         name: &'a str,
-        /// What all names in it begin with; empty for nothing.
+        /// The prefix of all object keys. May be empty.
         prefix: &'a str,
     },
 }
 
 impl StoreUrl {
-    /// The URL as it is written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// What it says.
     pub fn place(&self) -> StorePlace<'_> {
         match self.0.strip_prefix("file://") {
             Some(path) => StorePlace::Folder(path),
@@ -232,7 +224,7 @@ impl TryFrom<String> for StoreUrl {
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }
-        Err(format!("`{}` is no store, expected `file:///FOLDER` or `s3://BUCKET/PREFIX`", text.escape_debug()))
+        Err(format!("`{}` is not a valid backup URL, expected `file:///DIRECTORY` or `s3://BUCKET/PREFIX`", text.escape_debug()))
     }
 }
 
@@ -247,13 +239,13 @@ macro_rules! written_as_displayed {
 }
 written_as_displayed!(ByteSize, Span, HostPort, Name, StoreUrl, Host, Origin);
 
-/// What nodes of one cluster show each other before they talk. It keeps clusters apart, it is no security.
+/// A value that nodes exchange before they communicate. It keeps clusters apart, but is not a security measure.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Cookie(pub(super) String);
 
 impl Cookie {
-    /// The secret itself.
+    /// Returns the unredacted value.
     pub fn reveal(&self) -> &str {
         &self.0
     }

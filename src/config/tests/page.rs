@@ -1,6 +1,6 @@
-//! Holds `docs/CONFIG.md` to the code: every key, its default and its bounds.
+//! Checks `docs/CONFIG.md` against the code: every key, its default and its range.
 //!
-//! No list of keys is kept here. Serde says which ones a table has when it is given one that it does not know.
+//! The keys are not listed here. They are extracted from serde's error for an unknown field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::*;
 
 const PAGE: &str = include_str!("../../../docs/CONFIG.md");
 
-/// What a cluster file must say, with one table of each kind. Three nodes, since defaults go by their number.
+/// A minimal cluster file with one table of each kind. It has three nodes, because defaults depend on the node count.
 const LEAST_CLUSTER: &str = r#"
 name = "least"
 nodes = [
@@ -24,7 +24,7 @@ issuers = [{ issuer = "https://a", audience = "b", grants = [{ roles = ["read"] 
 certificates = [{ name = "a", roles = ["read"] }]
 "#;
 
-/// What a node file must say where it has one table of each kind.
+/// A minimal node file with one table of each kind.
 const LEAST_NODE: &str = r#"
 tls = { certificate = "node.pem", key = "node.key", authority = "authority.pem" }
 listeners = [{ protocol = "syslog", address = "127.0.0.1:514" }]
@@ -36,7 +36,7 @@ enum File {
     Cluster,
 }
 
-/// A row of the page.
+/// A row of a table in `docs/CONFIG.md`.
 #[derive(Debug)]
 struct Row {
     kind: &'static str,
@@ -45,7 +45,7 @@ struct Row {
 }
 
 impl File {
-    /// What the page says of it.
+    /// Returns the section of `docs/CONFIG.md` about this file.
     fn section(self) -> &'static str {
         let title = match self {
             Self::Node => "The node file\n",
@@ -61,29 +61,29 @@ impl File {
         }
     }
 
-    /// The settings that come of a file with this text.
+    /// Resolves `text` and returns the settings as a TOML table.
     fn settings(self, text: &str) -> Result<Table, ConfigError> {
         let (table, config) = match self {
             Self::Node => ("node", NodeFile::parse(text, "node.toml")?.resolve("node.toml", None)?),
             Self::Cluster => ("cluster", resolve("id = 1", text)?),
         };
         let mut shown: Table = config.to_toml().parse().unwrap();
-        let Some(Value::Table(mut settings)) = shown.remove(table) else { panic!("both files have settings") };
+        let Some(Value::Table(mut settings)) = shown.remove(table) else { panic!("the output has a table for each file") };
         if matches!(self, Self::Cluster) {
-            // It is not shown to people, and has a default all the same.
+            // The cookie is redacted in the output, but still has a default to check.
             settings.insert("cookie".to_owned(), config.cluster.cookie.reveal().into());
         }
         Ok(settings)
     }
 
-    /// The keys of the table that `@` stands in; `None` where it stands in none.
+    /// Returns the keys of the table at the `@` in `shape`, or `None` if there is no table at that position.
     fn fields(self, shape: &str) -> Option<Vec<String>> {
         let refused = self.settings(&shape.replace('@', "no_such_key = 0")).unwrap_err().to_string();
         let (_, expected) = refused.lines().next()?.split_once("unknown field `no_such_key`, expected ")?;
         Some(expected.split('`').skip(1).step_by(2).map(str::to_owned).collect())
     }
 
-    /// All keys below `prefix`, those of inner tables included.
+    /// Returns all keys below `prefix`, including those of nested tables.
     fn keys(self, prefix: &str, shape: &str) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
         for key in self.fields(shape).unwrap_or_default() {
@@ -96,7 +96,7 @@ impl File {
         keys
     }
 
-    /// The default as the page writes it.
+    /// Returns the default of a key in the documentation's format.
     fn default_of(self, path: &str) -> String {
         let mut least = self.least();
         let mut settings = self.settings(&least.to_string()).unwrap();
@@ -110,7 +110,7 @@ impl File {
         table.get(key).map_or_else(|| "none".to_owned(), |value| format!("`{value}`"))
     }
 
-    /// The bounds as the page writes them, where nothing at all is too little.
+    /// Returns the range of a key in the documentation's format, if zero is out of range.
     fn bounds_of(self, path: &str, kind: &str) -> Option<String> {
         let (nothing, written): (Value, fn(u64) -> String) = match kind {
             "size" => (0.into(), |bytes| format!("`\"{}\"`", ByteSize(bytes))),
@@ -128,13 +128,13 @@ impl File {
         })
     }
 
-    /// What the page says of each key. A table is named by its heading, and has no row.
+    /// Returns the documented row of each key. A TOML table has a heading instead of a row.
     fn rows(self) -> BTreeMap<String, Option<Row>> {
         let (mut rows, mut prefix, mut of_keys) = (BTreeMap::new(), String::new(), false);
         for line in self.section().lines() {
             if let Some(table) = line.strip_prefix("### `[") {
                 let table = table.trim_matches(['[', ']', '`']);
-                assert!(rows.insert(table.to_owned(), None).is_none(), "{table} stands there twice");
+                assert!(rows.insert(table.to_owned(), None).is_none(), "{table} is documented twice");
                 prefix = format!("{table}.");
             }
             of_keys = line.starts_with("| key |") || of_keys && line.starts_with('|');
@@ -142,7 +142,7 @@ impl File {
                 let cells: Vec<&str> = cells.split('|').map(str::trim).collect();
                 let path = format!("{prefix}{}", cells[0].trim_end_matches('`'));
                 let row = Row { kind: cells[1], default: cells[2], bounds: cells[3] };
-                assert!(rows.insert(path.clone(), Some(row)).is_none(), "{path} stands there twice");
+                assert!(rows.insert(path.clone(), Some(row)).is_none(), "{path} is documented twice");
             }
         }
         rows
@@ -154,7 +154,7 @@ impl File {
     }
 }
 
-/// The table that a key stands in, the first of several, and the key's own name.
+/// Returns the table that contains `path`, using the first element of any array, and the last component of the path.
 fn place<'t, 'p>(table: &'t mut Table, path: &'p str) -> (&'t mut Table, &'p str) {
     let Some((first, rest)) = path.split_once('.') else { return (table, path) };
     let inner = table.entry(first).or_insert_with(|| Table::new().into());
@@ -163,7 +163,7 @@ fn place<'t, 'p>(table: &'t mut Table, path: &'p str) -> (&'t mut Table, &'p str
 }
 
 #[test]
-fn the_page_has_every_key_and_no_other() {
+fn the_docs_list_exactly_the_supported_keys() {
     for file in [File::Node, File::Cluster] {
         let (known, written) = (file.keys("", "@"), file.rows().into_keys().collect::<BTreeSet<_>>());
         let missing: Vec<_> = known.difference(&written).collect();
@@ -174,7 +174,7 @@ fn the_page_has_every_key_and_no_other() {
 }
 
 #[test]
-fn the_page_has_the_defaults_and_bounds_of_the_code() {
+fn the_documented_defaults_and_ranges_match_the_code() {
     for file in [File::Node, File::Cluster] {
         for (path, row) in file.rows().into_iter().filter_map(|(path, row)| Some((path, row?))) {
             assert_eq!(row.default, file.default_of(&path), "the default of `{path}` in docs/CONFIG.md");
@@ -185,7 +185,7 @@ fn the_page_has_the_defaults_and_bounds_of_the_code() {
 }
 
 #[test]
-fn the_examples_on_the_page_belong_together() {
+fn the_documented_examples_form_a_valid_configuration() {
     let config = resolve(File::Node.example(), File::Cluster.example()).unwrap();
     assert_eq!((config.node.id, config.cluster.nodes.len()), (NodeId(1), 3));
 }
