@@ -1,6 +1,7 @@
-//! Sorts the rows of a block into classes, by their stream and by some of their fields. Each combination of values is asked about
-//! once, however many rows have it, and of a stream none of whose rows can have a class it is not read which row has which
-//! value. It does not know what classes are for.
+//! Groups the rows of a block into classes by stream and by selected metadata fields.
+//!
+//! The caller's [`Sorter`] is consulted once per combination of values, not once per row. If it rules out a whole stream, that stream's
+//! per-row values are not read.
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
@@ -11,25 +12,25 @@ use super::values::Values;
 use super::{BlockError, once};
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
-/// Classes of one stream that are remembered by the numbers of words: more combinations are looked up one by one.
+/// The most dictionary code combinations whose classes are cached per stream. Above this, each row is classified separately.
 const COMBINATIONS_MAX: usize = 1 << 12;
-/// To ask about a combination takes as long as to look at so many rows, generously.
+/// The cost of one [`Sorter`] call, in rows scanned. A generous estimate.
 const ROWS_AN_ASK: usize = 16;
 
-/// Says which class rows have.
+/// Assigns a class to rows based on their stream and metadata fields.
 pub trait Sorter {
-    /// Whether fields of this name have a say.
+    /// Returns true if the field with this name can affect the class.
     fn tells(&self, name: &str) -> bool;
 
-    /// Whether rows of a stream, by its number, can have a class where the fields that tell have these values. It is also asked
-    /// about values that no row has together.
+    /// Returns true if rows of the stream with this index could have a class, given these values of the relevant fields. May be called with
+    /// combinations that occur in no row.
     fn wants(&self, stream: u32, fields: &[(&str, &str)]) -> bool;
 
-    /// The class of such rows; `None`: they are left out.
+    /// Returns the class for these field values, or `None` to skip such rows.
     fn class(&mut self, stream: u32, fields: &[(&str, &str)]) -> Option<u32>;
 }
 
-/// Hands on rows of one class together.
+/// Merges consecutive rows of the same class into ranges and passes them to a callback.
 pub(super) struct Neighbours<'a> {
     start: u32,
     class: Option<u32>,
@@ -56,7 +57,7 @@ impl<'a> Neighbours<'a> {
     }
 }
 
-/// The class of the last stream that was asked about, where no field tells rows of one apart.
+/// Caches the class of the most recent stream, for when no field affects the class.
 #[derive(Default)]
 pub(super) struct ByStream(Option<(u32, Option<u32>)>);
 
@@ -69,24 +70,24 @@ impl ByStream {
     }
 }
 
-/// The rows of one form, and what tells them apart.
+/// Classifies the rows of one field schema.
 struct Telling<'a> {
     fields: &'a Fields,
     form: &'a Form,
-    /// Which of its fields tell.
+    /// The positions of the fields that affect the class.
     told: Vec<usize>,
-    /// The distinct values of each of these, and how many there are, where all of them are words.
+    /// Each relevant field's dictionary and its size. Empty unless all of them are dictionary-encoded.
     words: Vec<(Values<'a>, usize)>,
-    /// Per combination of words the class of the rows that have it, once it was asked for; empty where there are too many,
-    /// or some values are no words.
+    /// The cached class for each combination of dictionary codes. Empty if there are too many combinations or a field is not
+    /// dictionary-encoded.
     classes: Vec<Cell<Option<Option<u32>>>>,
-    /// The values of each, by the rank of the row.
+    /// Each relevant field's values, indexed by the row's rank within the schema.
     values: OnceCell<Vec<Values<'a>>>,
-    /// Bytes of values written to ask whether a combination is wanted, and to ask for a class.
+    /// Bytes decoded so far for each kind of [`Asked`].
     written: [Cell<usize>; 2],
 }
 
-/// What is asked about some values.
+/// The [`Sorter`] method that values are decoded for.
 #[derive(Clone, Copy)]
 enum Asked {
     IsWanted,
@@ -112,7 +113,7 @@ impl<'a> Telling<'a> {
         once(&self.values, || self.told.iter().map(open).collect()).map(Vec::as_slice)
     }
 
-    /// Asks about the fields that tell, of which `write` appends the value of each.
+    /// Calls `ask` with the names and values of the relevant fields. `write` appends each field's value.
     fn ask<T>(
         &self,
         asked: Asked,
@@ -126,7 +127,7 @@ impl<'a> Telling<'a> {
         }
         let written = &self.written[asked as usize];
         written.set(written.get() + texts.len());
-        // A class is asked for once a row at most, so that more than all rows can hold was never written by the encoder.
+        // Each row is classified at most once, so a valid block cannot exceed the block size limit here.
         if written.get() > BLOCK_INFLATED_BYTES_MAX && matches!(asked, Asked::Class) {
             return Err(malformed());
         }
@@ -139,7 +140,7 @@ impl<'a> Telling<'a> {
         Ok(ask(&fields))
     }
 
-    /// The same about a combination of words; of the last field the next word is in the next combination.
+    /// Like `ask`, for a combination of dictionary codes. The last field's code varies fastest.
     fn ask_words<T>(
         &self,
         asked: Asked,
@@ -154,7 +155,7 @@ impl<'a> Telling<'a> {
         self.ask(asked, |at, texts| self.words[at].0.write(numbers[at], texts), ask)
     }
 
-    /// Whether rows of a stream can have a class; where it takes too much to find out, they may.
+    /// Returns true if rows of the stream could have a class, or if finding out is too expensive.
     fn is_wanted(&self, stream: u32, sorter: &dyn Sorter) -> Result<bool, BlockError> {
         for combination in 0..self.classes.len() {
             let is_costly = self.written[Asked::IsWanted as usize].get() > BLOCK_INFLATED_BYTES_MAX;
@@ -165,7 +166,7 @@ impl<'a> Telling<'a> {
         Ok(self.classes.is_empty())
     }
 
-    /// The class of the rows of a stream that have a combination of words.
+    /// Returns the class for a combination of dictionary codes, using the cache.
     #[inline]
     fn class_of_words(
         &self,
@@ -181,7 +182,7 @@ impl<'a> Telling<'a> {
         Ok(class)
     }
 
-    /// The class of a row of a stream, by its rank among those of the form.
+    /// Returns the class of the row with this rank within the schema.
     fn class(&self, rank: usize, stream: u32, sorter: &mut dyn Sorter) -> Result<Option<u32>, BlockError> {
         let values = self.values()?;
         if self.classes.is_empty() {
@@ -193,7 +194,7 @@ impl<'a> Telling<'a> {
         self.class_of_words(combination, stream, sorter)
     }
 
-    /// The word of each row, where one field tells and its words are few.
+    /// Returns each row's dictionary code, if there is exactly one relevant field and its codes fit in a byte.
     fn word_bytes(&self) -> Result<Option<&[u8]>, BlockError> {
         Ok(match self.values()? {
             [Values::Words(_, _, index)] if !self.classes.is_empty() => index.bytes(),
@@ -201,7 +202,7 @@ impl<'a> Telling<'a> {
         })
     }
 
-    /// Gives `each` the classes of rows of a stream, of which there are so many of each combination.
+    /// Calls `each` with a class and a row count, given the number of rows for each combination in `counts`.
     fn add(
         &self,
         counts: &[u32],
@@ -217,7 +218,7 @@ impl<'a> Telling<'a> {
         Ok(())
     }
 
-    /// How many rows there are of each combination, among those of some ranks, where one field at most tells them apart.
+    /// Counts the rows in `ranks` for each combination. Requires at most one relevant field.
     fn count(&self, ranks: Range<usize>) -> Result<Vec<u32>, BlockError> {
         let rows = ranks.len() as u32;
         Ok(match self.values()? {
@@ -238,9 +239,9 @@ impl<'a> Telling<'a> {
     }
 }
 
-/// How often each byte comes.
+/// Counts the occurrences of each byte value.
 fn histogram(bytes: &[u8]) -> [u32; 256] {
-    // Four tables take turns: one that is added to in the same place again and again waits for itself.
+    // Interleave four tables, because repeatedly incrementing one counter stalls the CPU.
     let mut tables = [[0_u32; 256]; 4];
     let (quads, rest) = bytes.as_chunks::<4>();
     for quad in quads {
@@ -256,14 +257,13 @@ fn histogram(bytes: &[u8]) -> [u32; 256] {
     all
 }
 
-/// How many rows of each form come before a row, which moves on.
+/// A cursor that tracks how many rows of each schema precede the current row.
 struct Ranks {
     row: usize,
     of: Vec<u32>,
 }
 
 impl Ranks {
-    /// Moves on to a row.
     fn advance(&mut self, fields: &Fields, row: usize) -> Result<(), BlockError> {
         if row == fields.rows() {
             self.of = fields.forms.iter().map(|form| form.rows as u32).collect();
@@ -277,11 +277,11 @@ impl Ranks {
     }
 }
 
-/// The classes of the rows of a sealed block, as they are found.
+/// Classifies the rows of a sealed block.
 pub(super) struct Classes<'a> {
     fields: &'a Fields,
     forms: Vec<Telling<'a>>,
-    /// Rows of a stream that are worth asking about every combination of words first.
+    /// The stream length from which it pays to test all code combinations before reading per-row values.
     many: usize,
     last: Option<u32>,
 }
@@ -294,14 +294,14 @@ impl<'a> Classes<'a> {
         Ok(Self { fields, forms, many, last: None })
     }
 
-    /// Goes on with rows of a stream.
+    /// Switches to `stream`, clearing the cached classes if it differs from the previous one.
     fn begin(&mut self, stream: u32) {
         if self.last.replace(stream) != Some(stream) && !mutant!(StreamBeforeRemembered) {
             self.forms.iter().flat_map(|form| &form.classes).for_each(|class| class.set(None));
         }
     }
 
-    /// Whether some of many rows of a stream can have a class; of few it is not asked.
+    /// Returns true if any of a stream's rows could have a class. Always true for a short run, where the check does not pay.
     fn is_wanted(&self, stream: u32, rows: usize, sorter: &dyn Sorter) -> Result<bool, BlockError> {
         if rows < self.many {
             return Ok(true);
@@ -314,7 +314,7 @@ impl<'a> Classes<'a> {
         Ok(false)
     }
 
-    /// Gives `each` the rows that have a class, neighbours of one class together. `runs` are the streams' rows.
+    /// Calls `each` with every range of consecutive rows that share a class. `runs` are the rows to classify, by stream.
     pub(super) fn sort(
         &mut self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
@@ -366,8 +366,8 @@ impl<'a> Classes<'a> {
         Ok(())
     }
 
-    /// Gives `each` the classes of some rows, and how many rows have each; a class may come several times. `all` are the rows of
-    /// all streams.
+    /// Calls `each` with a class and a row count for the rows in `runs`. A class may be reported more than once. `all` holds the runs of
+    /// the whole block.
     pub(super) fn count(
         &mut self,
         all: &[(u32, Range<u32>)],
@@ -381,7 +381,7 @@ impl<'a> Classes<'a> {
         for (stream, run) in runs {
             self.begin(stream);
             let whole = all.binary_search_by_key(&run.start, |(_, run)| run.start).ok();
-            // Of rows that are a part of their stream there are no counts: where all are, none is read.
+            // Stored counts cover whole streams only, so they are not read unless a whole stream is selected.
             if let Some(whole) = whole.filter(|at| is_counted && all[*at].1 == run)
                 && let Some(tallies) = once(&tallies, || self.tallies(all))?
             {
@@ -407,11 +407,11 @@ impl<'a> Classes<'a> {
         Ok(())
     }
 
-    /// The counts that the block has of what tells its rows apart.
+    /// Returns the block's precomputed value counts for the relevant fields, if it has them.
     fn tallies(&self, runs: &[(u32, Range<u32>)]) -> Result<Option<Tallies>, BlockError> {
         let told = |form: &Telling<'_>| form.told.first().copied().filter(|_| form.classes.len() > 1);
         let told: Vec<Option<usize>> = self.forms.iter().map(told).collect();
-        // Where nothing tells rows apart, their streams say it all.
+        // With one schema and no relevant field, the run lengths already give the counts.
         if told == [None] { Ok(None) } else { self.fields.tallies(runs, &told) }
     }
 }

@@ -1,32 +1,32 @@
-//! The columns of a block: from rows and back. It does not know in which order rows come, nor how bytes are framed.
+//! Encodes rows into the columns of a block and decodes them again. Row order and framing are handled elsewhere.
 //!
-//! A varint is LEB128, a signed number is zigzag-coded before. Both encodings have:
+//! Varints are LEB128. Signed varints are zigzag-encoded first. Both formats have these columns:
 //!
 //! ```text
-//! streams  each stream as crate::record::Stream writes it
-//! runs     pairs of varints: index of a stream, rows that follow of it; in the order of the rows
+//!   streams  each stream, as encoded by crate::record::Stream
+//!   runs     pairs of varints, in row order: stream index, number of consecutive rows
 //! ```
 //!
-//! A batch goes on with these; names, fields and values are left out where no row has metadata:
+//! A batch adds these. It omits names, fields and values if no row has metadata.
 //!
 //! ```text
-//! times    per row: signed varint, difference to the row before (the first: to 0), wrapping
-//! lengths  per row: varint, bytes of the line
-//! names    per distinct metadata name: varint length and bytes
-//! fields   per row: varint number of fields, and of each two varints: index of its name, bytes of its value
-//! values   the metadata values, one after the other
-//! lines    the lines, one after the other
+//!   times    per row: signed varint, wrapping delta from the previous row (from 0 for the first)
+//!   lengths  per row: varint line length in bytes
+//!   names    per distinct metadata name: varint length, bytes
+//!   fields   per row: varint field count, then two varints per field: name index, value length
+//!   values   the concatenated metadata values
+//!   lines    the concatenated lines
 //! ```
 //!
-//! A sealed block goes on with these, with its metadata as [`super::fields`] describes, and its lines as [`super::text`] does:
+//! A sealed block adds these instead, plus the metadata columns of [`super::fields`] and the line columns of [`super::text`]:
 //!
 //! ```text
-//! times    varint unit, a number of nanoseconds that divides every difference; u8 planes, u8 those that are noise; per run the
-//!          signed varint of its first time; then planes of the difference of each row to the row before, in units, 0 for the
-//!          first of a run; planes of noise lie in the column of noise of times, as [`super::planes`] describes
-//! offsets  per row: signed varint, difference to the row before (the first: to 0), wrapping
-//! minutes  how many rows lie in each minute, as [`super::minutes`] describes; where rows are few beside minutes it is left out
-//! ids      which ids its lines may hold, as [`super::ids`] describes; the last bytes of the block
+//!   times    varint unit in nanoseconds, which divides every delta; u8 plane count; u8 mask of the incompressible planes;
+//!            per run, its first timestamp as a signed varint; then the byte planes of each row's delta from the previous row,
+//!            in units (0 for the first row of a run). Incompressible planes have their own column, see super::planes
+//!   offsets  per row: signed varint, wrapping delta from the previous row (from 0 for the first)
+//!   minutes  row counts per minute, see super::minutes; omitted if there are too few rows per minute
+//!   ids      a Bloom filter of the IDs in the lines, see super::ids; always last in the block
 //! ```
 
 use std::collections::BTreeMap;
@@ -42,10 +42,10 @@ use super::text::{self, Line, TextEncoder};
 use crate::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
 use crate::record::Stream;
 
-/// Rows that are being collected, and what every block says of them.
+/// Accumulates the header statistics and stream runs that both formats store.
 #[derive(Debug, Default)]
 struct Spans {
-    /// Index of a stream, and its rows; in the order of the rows.
+    /// Pairs of stream index and row count, in row order.
     runs: Vec<(u32, u32)>,
     streams_used: u32,
     span: Option<(i64, i64, u64, u64)>,
@@ -69,12 +69,12 @@ impl Spans {
         self.rows += 1;
     }
 
-    /// The header, and the columns of streams and runs. Forgets the rows.
+    /// Returns the header and the encoded streams and runs columns, and resets the builder.
     fn finish(&mut self, kind: u8, streams: &[Stream]) -> (Head, Vec<u8>, Vec<u8>) {
         let Self { runs, streams_used, span, rows, raw } = std::mem::take(self);
-        assert!(rows as usize <= BLOCK_ROWS_MAX, "a block of {rows} rows is beyond its bound");
-        assert!(streams_used as usize <= streams.len(), "a row names a stream that the block lacks");
-        let (min_timestamp, max_timestamp, first_offset, last_offset) = span.expect("a block holds a row");
+        assert!(rows as usize <= BLOCK_ROWS_MAX, "a block of {rows} rows exceeds the row limit");
+        assert!(streams_used as usize <= streams.len(), "a row refers to a stream that is not in the block");
+        let (min_timestamp, max_timestamp, first_offset, last_offset) = span.expect("a block has at least one row");
         let (mut stream_bytes, mut run_bytes) = (Vec::new(), Vec::new());
         streams.iter().for_each(|stream| stream.encode_to(&mut stream_bytes));
         for (stream, rows) in &runs {
@@ -88,7 +88,7 @@ impl Spans {
     }
 }
 
-/// The columns of a batch that is being filled; used again for every batch.
+/// Builds the columns of a batch. Reused across batches.
 #[derive(Debug, Default)]
 pub(super) struct BatchColumns {
     spans: Spans,
@@ -140,10 +140,10 @@ impl BatchColumns {
         self.spans.raw += (name.len() + value.len()) as u64;
     }
 
-    /// Writes the batch and empties the columns.
+    /// Encodes the batch and clears the columns.
     ///
     /// # Panics
-    /// Where there is no row or more than `BLOCK_ROWS_MAX`, or a stream index without a stream.
+    /// If there are no rows or more than `BLOCK_ROWS_MAX`, or if a stream index is out of range.
     pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], deflate: &mut Deflate) -> Vec<u8> {
         let (head, stream_bytes, runs) = self.spans.finish(kind, streams);
         let mut columns: Vec<(Column, &[u8])> =
@@ -167,7 +167,7 @@ impl BatchColumns {
     }
 }
 
-/// The columns of a sealed block that is being filled; used again for every block.
+/// Builds the columns of a sealed block. Reused across blocks.
 #[derive(Debug)]
 pub(super) struct SealedColumns {
     spans: Spans,
@@ -190,7 +190,7 @@ impl SealedColumns {
         }
     }
 
-    /// Adds a row of the stream with this index; times of one stream ascend.
+    /// Adds a row of the stream with this index. Timestamps within a stream must be ascending.
     pub(super) fn push<'a>(
         &mut self,
         stream: u32,
@@ -207,20 +207,19 @@ impl SealedColumns {
         self.text.push(line);
     }
 
-    /// Rows so far.
     pub(super) fn rows(&self) -> usize {
         self.spans.rows as usize
     }
 
-    /// Raw bytes of lines and metadata so far.
+    /// Returns the uncompressed size of the lines and metadata added so far.
     pub(super) fn raw_bytes(&self) -> u64 {
         self.spans.raw
     }
 
-    /// Writes the block and empties the columns. What is small and mostly needed comes first.
+    /// Encodes the block and clears the columns. Small, frequently read columns are written first.
     ///
     /// # Panics
-    /// Where there is no row or more than `BLOCK_ROWS_MAX`, or a stream index without a stream.
+    /// If there are no rows or more than `BLOCK_ROWS_MAX`, or if a stream index is out of range.
     pub(super) fn finish(&mut self, kind: u8, streams: &[Stream], deflate: &mut Deflate) -> Vec<u8> {
         let (times, noise) = put_times(&self.times, &self.spans.runs);
         let minutes = minutes::write(&self.times, &self.spans.runs);
@@ -236,7 +235,7 @@ impl SealedColumns {
             (Column::Offsets, &self.offsets),
             (Column::Minutes, &minutes),
         ]);
-        // Short columns before long ones, so that one read gets most of those that every search needs.
+        // Put short columns first, so that a single read fetches most of what every search needs.
         columns.sort_by_key(|(_, bytes)| bytes.len() > SHORT);
         columns.push((Column::Ids, &ids));
         let block = deflate.block(&head, &columns);
@@ -249,10 +248,11 @@ impl SealedColumns {
     }
 }
 
-/// Counts made beforehand take a byte for so many rows at most, and are left out where they would take more.
+/// A column of precomputed counts is omitted if it would take more than one byte per this many rows.
 pub(super) const ROWS_A_BYTE: usize = 4;
 
-/// Raw bytes up to which a column is a short one. Of one that comes in pieces each is longer, so that they stay in their order.
+/// The maximum uncompressed size of a short column. Every piece of a split column is longer than this, so that the stable sort keeps the
+/// pieces in order.
 pub(super) const SHORT: usize = 4 << 10;
 
 fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
@@ -262,7 +262,7 @@ fn greatest_common_divisor(mut a: u64, mut b: u64) -> u64 {
     a
 }
 
-/// The columns of times and of their noise; `runs` are the rows of each stream.
+/// Encodes the timestamps. Returns the compressible and the incompressible column. `runs` gives each stream's row count.
 fn put_times(times: &[i64], runs: &[(u32, u32)]) -> (Vec<u8>, Vec<u8>) {
     let (mut steps, mut firsts, mut row) = (Vec::with_capacity(times.len()), Vec::new(), 0);
     for (_, rows) in runs {
@@ -287,7 +287,7 @@ fn put_times(times: &[i64], runs: &[(u32, u32)]) -> (Vec<u8>, Vec<u8>) {
     (out, planes.noise)
 }
 
-/// The times of the rows of a sealed block.
+/// Decodes the timestamps of a sealed block.
 pub(super) fn read_times(block: &Container, runs: &[(u32, Range<u32>)]) -> Result<Vec<i64>, BlockError> {
     let malformed = || BlockError::Malformed { part: "times" };
     let bytes = block.column(Column::Times)?;
@@ -309,7 +309,7 @@ pub(super) fn read_times(block: &Container, runs: &[(u32, Range<u32>)]) -> Resul
             time = next;
             times.push(next);
         });
-        // Readers find a range of time by that.
+        // Readers rely on sorted timestamps to find a time range.
         if !ascend {
             return Err(malformed());
         }
@@ -317,7 +317,7 @@ pub(super) fn read_times(block: &Container, runs: &[(u32, Range<u32>)]) -> Resul
     Ok(times)
 }
 
-/// The streams of a block.
+/// Decodes the streams column.
 pub(super) fn streams(block: &Container) -> Result<Vec<Stream>, BlockError> {
     let bytes = block.column(Column::Streams)?;
     let mut rest = &*bytes;
@@ -329,7 +329,7 @@ pub(super) fn streams(block: &Container) -> Result<Vec<Stream>, BlockError> {
     if rest.is_empty() { Ok(streams) } else { Err(malformed()) }
 }
 
-/// The lines of a batch, one after the other, and the end of each.
+/// Decodes the lines of a batch. Returns each line's end offset and the concatenated text.
 pub(super) fn read_lines(block: &Container) -> Result<(Vec<u32>, String), BlockError> {
     let malformed = |part| BlockError::Malformed { part };
     let lengths = block.column(Column::Lengths)?;
@@ -338,7 +338,8 @@ pub(super) fn read_lines(block: &Container) -> Result<(Vec<u32>, String), BlockE
     Ok((ends, text))
 }
 
-/// A header is what readers skip by, so it must not lie about the rows. Where times ascend in each run, its ends say all.
+/// Checks the timestamps against the header's time range, which readers use to skip blocks. If `ascend` is set, only the first and last row
+/// of each run are examined.
 pub(super) fn check_times(
     head: &Head,
     times: &[i64],
@@ -358,7 +359,7 @@ pub(super) fn check_times(
     }
 }
 
-/// The rows of each stream, by its index, in the order of the rows.
+/// Decodes the runs column into stream indexes and row ranges, in row order.
 pub(super) fn runs(block: &Container) -> Result<Vec<(u32, Range<u32>)>, BlockError> {
     read_runs(&block.column(Column::Runs)?, &block.head).ok_or(BlockError::Malformed { part: "runs" })
 }
@@ -375,7 +376,7 @@ fn read_runs(bytes: &[u8], head: &Head) -> Option<Vec<(u32, Range<u32>)>> {
     (end == head.rows).then_some(runs)
 }
 
-/// Numbers that are stored as signed differences, each to the one before.
+/// Decodes a column of signed deltas.
 pub(super) fn read_steps(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
     let mut reader = Reader(bytes);
     let mut out = Vec::with_capacity(rows);
@@ -387,14 +388,14 @@ pub(super) fn read_steps(bytes: &[u8], rows: usize) -> Option<Vec<i64>> {
     reader.0.is_empty().then_some(out)
 }
 
-/// Where each line ends, all of the text being lines.
+/// Returns each line's end offset, checking that the lines cover `text` and end on character boundaries.
 fn read_ends(bytes: &[u8], rows: usize, text: &str) -> Option<Vec<u32>> {
     let ends = read_lengths(bytes, rows)?;
     let fits = ends.iter().all(|end| text.is_char_boundary(*end as usize));
     (fits && ends.last().map_or(0, |end| *end as usize) == text.len()).then_some(ends)
 }
 
-/// Where each of so many texts ends that stand one after the other, from their lengths.
+/// Decodes `count` varint lengths into cumulative end offsets.
 pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     let mut reader = Reader(bytes);
     let mut end = 0_u32;
@@ -406,7 +407,7 @@ pub(super) fn read_lengths(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
     reader.0.is_empty().then_some(ends)
 }
 
-/// The metadata of a batch.
+/// Decodes the metadata of a batch.
 pub(super) fn read_metadata(block: &Container) -> Result<Metadata, BlockError> {
     let malformed = |part| BlockError::Malformed { part };
     let (names, fields) = (block.column(Column::Names)?, block.column(Column::Fields)?);
@@ -469,7 +470,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(super) fn varint(&mut self) -> Option<u64> {
-        // Most lengths, runs and differences of sorted times are one byte.
+        // Most lengths, run sizes and timestamp deltas fit in one byte.
         match self.0 {
             [byte, rest @ ..] if *byte < 0x80 => {
                 self.0 = rest;
@@ -495,7 +496,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// How many varints there are, as far as they end.
+    /// Counts the complete varints in the remaining bytes.
     pub(super) fn varints(self) -> usize {
         self.0.iter().filter(|byte| **byte < 0x80).count()
     }

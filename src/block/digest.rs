@@ -1,11 +1,11 @@
-//! The digest of records, by which segments are proven. Manifests store it, so it never changes.
+//! The digest of a set of records, used to verify segments. Manifests store it, so the algorithm must never change.
 //!
-//! It is the wrapping sum over the records of the xxh3-128 of these bytes, little-endian. So it does not depend on their order.
+//! It is the wrapping sum of a per-record xxh3-128, and therefore independent of record order. Each hash covers these little-endian bytes:
 //!
 //! ```text
-//! u128 xxh3-128 of the stream's stored form, u64 offset, i64 timestamp
-//! u32 length and bytes of the line
-//! per metadata field: u32 length and bytes of its name, then of its value
+//!   u128 xxh3-128 of the encoded stream, u64 offset, i64 timestamp
+//!   u32 length and bytes of the line
+//!   per metadata field: u32 length and bytes of the name, then of the value
 //! ```
 
 use xxhash_rust::xxh3::xxh3_128;
@@ -14,10 +14,11 @@ use super::rows::Rows;
 use super::values::SLACK;
 use crate::record::put_text;
 
-/// Rows that are written out before they are hashed. A processor stalls on bytes that it has just stored in pieces.
+/// The number of rows serialized before any is hashed. Reading bytes right after writing them in small pieces stalls the CPU.
 const HASHED_TOGETHER: usize = 32;
 
-/// The digest of rows that have their metadata. `line` appends the line of a row, so no line has to be kept.
+/// Computes the digest of `rows`, which must include metadata. `line` appends a row's line on demand, so the lines need not be held in
+/// memory.
 pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -> Result<(), E>) -> Result<u128, E> {
     let metadata = rows.metadata.as_ref().expect("metadata is in the projection");
     let mut bytes = Vec::new();
@@ -58,7 +59,7 @@ pub(super) fn digest<E>(rows: &Rows, mut line: impl FnMut(usize, &mut Vec<u8>) -
     Ok(sum)
 }
 
-/// A name as it is hashed, filled up for [`append`], and how many of these bytes count.
+/// Serializes a field name and pads it for [`append`]. Also returns the unpadded length.
 fn padded(name: &str) -> (Vec<u8>, usize) {
     let mut bytes = Vec::new();
     put_text(&mut bytes, name);
@@ -67,7 +68,7 @@ fn padded(name: &str) -> (Vec<u8>, usize) {
     (bytes, len)
 }
 
-/// Appends the first `len` bytes of `text`. A copy of a fixed size needs no call.
+/// Appends the first `len` bytes of `text`, using a fixed-size copy if possible to avoid a `memcpy` call.
 #[inline(always)]
 fn append(text: &[u8], len: usize, out: &mut Vec<u8>) {
     match text.first_chunk::<SLACK>() {
@@ -80,7 +81,7 @@ fn append(text: &[u8], len: usize, out: &mut Vec<u8>) {
     }
 }
 
-/// Kept apart, or the compiler makes one call of both copies.
+/// Not inlined, or the compiler merges both copies into one `memcpy` call.
 #[inline(never)]
 fn append_long(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);

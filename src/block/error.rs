@@ -1,54 +1,50 @@
-//! What can be wrong with a block. A block that does not decode is damaged: another replica has a good one.
+//! Errors from reading blocks. A block that fails to decode is corrupt, and another replica should have an intact one.
 
 use crate::class::Class;
 
-/// Why bytes are not a block.
+/// An error from reading or decoding a block.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    /// The bytes end before the block does.
-    #[error("block is cut: {have} bytes of {need}")]
+    /// The block is truncated.
+    #[error("block is truncated: {have} of {need} bytes")]
     Cut {
-        /// Bytes there are.
         have: usize,
-        /// Bytes the block needs.
         need: usize,
     },
-    /// Something else than a block, or a block of another kind.
+    /// The data is not a block, or is the wrong kind of block.
     #[error("not a block of kind {kind}")]
     NotABlock {
-        /// The kind that was expected: 0 batch, 1 sealed block.
+        /// The expected kind: 0 for a batch, 1 for a sealed block.
         kind: u8,
     },
-    /// Written by another version.
-    #[error("block version {found} is not known; this version reads {known}: run the version that wrote it")]
+    /// The block uses an unsupported format version.
+    #[error("unsupported block format version {found} (this build reads version {known}): run the version that wrote it")]
     Version {
-        /// The version found.
         found: u8,
-        /// The version that can be read.
         known: u8,
     },
-    /// Bytes changed since they were written.
+    /// The data changed after it was written.
     #[error("block checksum does not match in {part}")]
     Checksum {
-        /// The header, or the column.
+        /// "header", or the name of a column.
         part: &'static str,
     },
-    /// The disk refused to read a part of it.
+    /// Reading from disk failed.
     #[error("{what}")]
     Storage {
-        /// What was tried, and the disk's own words.
+        /// The failed operation and the I/O error.
         what: String,
     },
-    /// The checksum is right and the content is not: it was written so.
+    /// The checksum is valid but the content is not, so the block was written incorrectly.
     #[error("block content is malformed: {part}")]
     Malformed {
-        /// What does not fit.
+        /// The part of the block that is invalid.
         part: &'static str,
     },
 }
 
 impl BlockError {
-    /// Another replica may answer; another version, and a disk that refuses to read, ask for an operator.
+    /// Corruption can be retried on another replica. An unsupported version or a disk error needs an operator.
     pub fn class(&self) -> Class {
         match self {
             Self::Version { .. } | Self::Storage { .. } => Class::Fatal,

@@ -1,16 +1,18 @@
-//! The metadata of a sealed block: which fields rows have, in which order, is their *form*, and each field of each form is a
-//! variable whose values lie together. So a condition on a field looks at each distinct value once. It does not know labels.
+//! The structured metadata of a sealed block.
 //!
-//! Columns of a block, beside those of the values, all left out where no row has metadata:
+//! A row's *schema* (`Form`) is its ordered list of field names. Each field of each schema is stored as a column of values, so a filter on
+//! a field examines each distinct value only once.
+//!
+//! In addition to the value columns, a block has these. All are omitted if no row has metadata.
 //!
 //! ```text
-//! names          per distinct name: varint length and bytes
-//! forms          per form: varint number of rows, varint number of fields, and of each the varint index of its name
-//! form of a row  the number of its form, as [`super::kinds`] describes
-//! tallies        how many rows of each stream have which value, as [`super::tallies`] describes
+//!   names          per distinct name: varint length, bytes
+//!   schemas        per schema: varint row count, varint field count, and a varint name index per field
+//!   row schemas    each row's schema number, see super::kinds
+//!   value counts   the number of rows per stream and value, see super::tallies
 //! ```
 //!
-//! The values come per form, and per field of it, of all rows of the form, as [`super::values`] describes.
+//! Values are ordered by schema, then field, then row, and encoded as described in [`super::values`].
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -28,23 +30,23 @@ use super::values::{self, Cursor, FEW_VALUES, Interner, Shape, Stored, Stores, T
 use super::{BlockError, once};
 use crate::limits::{BLOCK_FIELDS_MAX, BLOCK_INFLATED_BYTES_MAX};
 
-/// The columns of the fields' values.
+/// The columns that hold field values.
 static VALUES: values::Columns = values::Columns {
     of: [Column::FieldShapes, Column::FieldNumbers, Column::FieldNoise, Column::FieldIndexes, Column::FieldHex],
     texts: TextsIn::Whole(Column::FieldLengths, Column::FieldTexts),
 };
 
-/// Metadata that is being collected; its buffers are used again for every block.
+/// Encodes the metadata of a sealed block. Its buffers are reused across blocks.
 #[derive(Debug, Default)]
 pub(super) struct FieldsEncoder {
     names: Vec<Box<[u8]>>,
     known_names: Numbering,
-    /// Per form the names of its fields, and its rows.
+    /// For each schema, its field name indexes and its rows.
     forms: Vec<(Vec<u32>, Vec<u32>)>,
     known_forms: Numbering,
-    /// Per row its form.
+    /// Each row's schema number.
     of: Vec<u32>,
-    /// Per row where its fields begin in `values`.
+    /// The index in `values` of each row's first field.
     firsts: Vec<u32>,
     values: Vec<Value>,
     interner: Interner,
@@ -69,7 +71,7 @@ impl Default for Written {
 }
 
 impl FieldsEncoder {
-    /// Adds the metadata of a row; answers the bytes of its names and values.
+    /// Adds a row's metadata and returns the total size of its names and values.
     pub(super) fn push<'a>(&mut self, metadata: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
         let mut bytes = 0;
         self.firsts.push(self.values.len() as u32);
@@ -86,7 +88,7 @@ impl FieldsEncoder {
         bytes
     }
 
-    /// The number of a name; most rows have the fields of the row before in their places.
+    /// Interns a field name. Tries the previous row's field at the same position first, which usually matches.
     fn name(&mut self, name: &[u8]) -> u32 {
         let last = self.of.last().and_then(|form| self.forms[*form as usize].0.get(self.row.len()).copied());
         if let Some(last) = last.filter(|last| *self.names[*last as usize] == *name) {
@@ -100,7 +102,7 @@ impl FieldsEncoder {
         number
     }
 
-    /// The number of the form that the names in `row` are.
+    /// Interns the schema in `self.row` and returns its number.
     fn form(&mut self) -> u32 {
         let Self { forms, known_forms, of, row, .. } = self;
         if let Some(last) = of.last().filter(|last| forms[**last as usize].0.iter().eq(&*row)) {
@@ -114,7 +116,7 @@ impl FieldsEncoder {
         number
     }
 
-    /// Writes the columns of the metadata; `runs` are the rows of each stream.
+    /// Encodes the metadata columns. `runs` gives each stream's row count.
     pub(super) fn write(&mut self, runs: &[(u32, u32)]) -> Vec<(Column, &[u8])> {
         let Self { names, forms, of, firsts, values, interner, written, .. } = self;
         if names.is_empty() {
@@ -148,7 +150,6 @@ impl FieldsEncoder {
         columns
     }
 
-    /// Forgets the metadata.
     pub(super) fn clear(&mut self) {
         let Self { names, known_names, forms, known_forms, of, firsts, values, interner, row, written } = self;
         names.clear();
@@ -163,16 +164,16 @@ impl FieldsEncoder {
     }
 }
 
-/// Rows whose fields have the same names in the same order.
+/// An ordered list of field names, shared by a group of rows.
 #[derive(Debug)]
 pub(super) struct Form {
-    /// Indexes of names, in the order in which the fields were sent.
+    /// Name indexes, in the order the fields were sent.
     pub(super) names: Vec<u32>,
     pub(super) rows: usize,
     pub(super) shapes: Vec<Shape>,
 }
 
-/// The metadata of a sealed block: its names and forms, and the way to the values.
+/// Reads the metadata of a sealed block. Values are decoded lazily.
 #[derive(Debug)]
 pub(super) struct Fields {
     block: Container,
@@ -182,7 +183,7 @@ pub(super) struct Fields {
     kinds: OnceCell<Kinds>,
 }
 
-/// The values of one field of a form.
+/// The values of one field of a schema, either still encoded or fully decoded.
 enum Field<'a> {
     Stored(Values<'a>),
     Unpacked(Vec<Value>),
@@ -192,7 +193,7 @@ pub(super) fn malformed() -> BlockError {
     BlockError::Malformed { part: "fields" }
 }
 
-/// The names of the column of names.
+/// Decodes the names column.
 pub(super) fn read_names(bytes: &[u8]) -> Option<Vec<Box<str>>> {
     let mut reader = Reader(bytes);
     let mut names = Vec::new();
@@ -216,7 +217,7 @@ fn read_forms(bytes: &[u8], names: usize) -> Option<Vec<Form>> {
 }
 
 impl Fields {
-    /// Reads the names, the forms and the shapes of their values; `None` where no row has metadata.
+    /// Reads the names, schemas and value encodings. Returns `None` if no row has metadata.
     pub(super) fn open(block: &Container) -> Result<Option<Self>, BlockError> {
         let names = read_names(&block.column(Column::Names)?).ok_or_else(malformed)?;
         let forms = block.column(Column::Forms)?;
@@ -230,7 +231,7 @@ impl Fields {
         for form in &mut forms {
             rows += form.rows;
             fields += form.rows * form.names.len();
-            // A column of few bytes can stand for many values.
+            // Limit the decoded size, because a tiny column can encode a huge number of values.
             if rows > block.head.rows as usize || fields > BLOCK_FIELDS_MAX {
                 return Err(malformed());
             }
@@ -242,12 +243,10 @@ impl Fields {
         Ok(Some(Self { block: block.clone(), names, forms, values, kinds: OnceCell::new() }))
     }
 
-    /// The names of all fields.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(|name| &**name)
     }
 
-    /// The name of a field of a form.
     pub(super) fn name(&self, form: &Form, field: usize) -> &str {
         &self.names[form.names[field] as usize]
     }
@@ -256,7 +255,7 @@ impl Fields {
         self.block.head.rows as usize
     }
 
-    /// The form of each row.
+    /// Returns each row's schema and its rank within that schema.
     pub(super) fn kinds(&self) -> Result<&Kinds, BlockError> {
         once(&self.kinds, || {
             let counts: Vec<u32> = self.forms.iter().map(|form| form.rows as u32).collect();
@@ -264,8 +263,8 @@ impl Fields {
         })
     }
 
-    /// Per run of a stream how many rows have each value of one field of each form, or where none is `told` how many there are;
-    /// `None` where it is not known.
+    /// Returns the precomputed value counts per stream run. `told` selects one field per schema, or `None` for that schema's plain row
+    /// count. Returns `None` if the block does not store these counts.
     pub(super) fn tallies(
         &self,
         runs: &[(u32, Range<u32>)],
@@ -275,7 +274,7 @@ impl Fields {
         if bytes.is_empty() { Ok(None) } else { Tallies::read(&bytes, runs, &self.forms, told).ok_or_else(malformed) }
     }
 
-    /// The metadata of some rows.
+    /// Decodes the metadata of the selected rows.
     pub(super) fn read(&self, rows: &Picked) -> Result<Metadata, BlockError> {
         let kinds = self.kinds()?;
         let mut open: Vec<Option<Vec<Field<'_>>>> = self.forms.iter().map(|_| None).collect();
@@ -305,7 +304,7 @@ impl Fields {
                     Field::Stored(field) => field.write(rank, &mut values)?,
                     Field::Unpacked(field) => field[rank].write(&pool, &mut values),
                 }
-                // What is stored of a value says little of how long it is.
+                // Limit the decoded size, which can be far larger than the encoded size.
                 let end = u32::try_from(values.len()).ok().filter(|end| *end as usize <= BLOCK_INFLATED_BYTES_MAX);
                 out.fields.push((*name, end.ok_or_else(malformed)?));
             }

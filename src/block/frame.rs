@@ -1,24 +1,24 @@
-//! The container of both encodings: a header, a directory and frames, each with its own checksum, so that a reader
-//! reads and inflates only the columns it needs. It does not know what the columns mean.
+//! The container format of batches and sealed blocks: a header, a directory, and frames. Each frame has its own checksum, so a reader reads
+//! and decompresses only the columns it needs.
 //!
-//! All numbers little-endian. Header, 64 bytes:
-//!
-//! ```text
-//!  0 u32 magic "MPBK"      4 u8  version, 3         5 u8  kind: 0 batch, 1 sealed block
-//!  6 u16 frames            8 u32 rows              12 u32 streams
-//! 16 u64 lowest offset    24 u64 highest offset (batch: 0 and rows - 1, relative)
-//! 32 i64 earliest time    40 i64 latest time       48 u64 raw bytes of lines and metadata
-//! 56 u32 length of the whole block                 60 u32 crc32c of bytes 0..60 and the directory
-//! ```
-//!
-//! Directory, 16 bytes a frame, in the order of the frames, which follow it without a gap:
+//! All integers are little-endian. The header has 64 bytes:
 //!
 //! ```text
-//!  0 u8  column            1 u8  codec: 0 as is, 1 zstd     2 u16 zero
-//!  4 u32 stored bytes      8 u32 raw bytes (at most 1 MiB) 12 u32 crc32c of the stored bytes
+//!    0 u32 magic "MPBK"      4 u8  version, 3         5 u8  kind: 0 batch, 1 sealed block
+//!    6 u16 frames            8 u32 rows              12 u32 streams
+//!   16 u64 lowest offset    24 u64 highest offset (batch: 0 and rows - 1, relative)
+//!   32 i64 earliest time    40 i64 latest time       48 u64 uncompressed bytes of lines and metadata
+//!   56 u32 length of the whole block                 60 u32 crc32c of bytes 0..60 and the directory
 //! ```
 //!
-//! A column is the concatenation of its frames, cut at any byte; [`super::column`] describes what is in each.
+//! The directory has a 16-byte entry per frame. The frames follow it in the same order, without gaps.
+//!
+//! ```text
+//!    0 u8  column            1 u8  codec: 0 none, 1 zstd               2 u16 zero
+//!    4 u32 stored bytes      8 u32 uncompressed bytes (at most 1 MiB) 12 u32 crc32c of the stored bytes
+//! ```
+//!
+//! A column is the concatenation of its frames and may be split at any byte. [`super::column`] describes the contents.
 
 use std::cell::{OnceCell, RefCell};
 use std::fmt;
@@ -37,17 +37,17 @@ const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
 const VERSION: u8 = 3;
 const HEAD: usize = 64;
 const ENTRY: usize = 16;
-/// Where the header's checksum lies.
+/// The offset of the header checksum.
 const SUM: usize = 60;
-/// Below this zstd's own header eats what it saves.
+/// The minimum frame size to compress. Below this, the zstd header outweighs the savings.
 const COMPRESS_FROM: usize = 64;
-/// A block of fewer bytes is stored as it is: to pack it takes longer than all else that is done for a request of one record, and where
-/// many such come they are joined and packed then.
+/// The minimum block size to compress. For a single-record request, compression would cost more than all other processing. If many such
+/// batches arrive, they are joined and compressed then.
 const PACK_FROM: usize = 1 << 10;
 const AS_IS: u8 = 0;
 const ZSTD: u8 = 1;
 
-/// What a frame is part of.
+/// Identifies the column that a frame belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Column {
@@ -96,7 +96,7 @@ pub(super) enum Column {
 }
 
 impl Column {
-    /// In the order of their numbers.
+    /// Ordered by column number.
     const ALL: [Self; 42] = [
         Self::Streams,
         Self::Runs,
@@ -152,50 +152,50 @@ impl Column {
             Self::Fields => "fields",
             Self::Values => "values",
             Self::Lines => "lines",
-            Self::TimesNoise => "noise of times",
+            Self::TimesNoise => "incompressible times",
             Self::Offsets => "offsets",
-            Self::Forms => "forms",
-            Self::FormOf => "form of each row",
-            Self::FieldShapes => "shapes of fields",
-            Self::FieldNumbers => "numbers of fields",
-            Self::FieldNoise => "noise of fields",
-            Self::FieldIndexes => "indexes of fields",
-            Self::FieldHex => "hex of fields",
-            Self::FieldLengths => "lengths of fields",
-            Self::FieldTexts => "texts of fields",
+            Self::Forms => "field schemas",
+            Self::FormOf => "schema of each row",
+            Self::FieldShapes => "field encodings",
+            Self::FieldNumbers => "field numbers",
+            Self::FieldNoise => "incompressible field bytes",
+            Self::FieldIndexes => "field indexes",
+            Self::FieldHex => "field hex",
+            Self::FieldLengths => "field lengths",
+            Self::FieldTexts => "field strings",
             Self::Templates => "templates",
             Self::TemplateOf => "template of each row",
             Self::RawLengths => "raw lengths",
             Self::Raw => "raw",
-            Self::Shapes => "shapes",
+            Self::Shapes => "encodings",
             Self::Numbers => "numbers",
-            Self::Noise => "noise",
+            Self::Noise => "incompressible bytes",
             Self::Indexes => "indexes",
             Self::Hex => "hex",
-            Self::TextTemplates => "templates of texts",
-            Self::TextTemplateOf => "template of each text",
-            Self::TextRawLengths => "raw lengths of texts",
-            Self::TextRaw => "raw texts",
-            Self::TextShapes => "shapes of texts",
-            Self::TextNumbers => "numbers of texts",
-            Self::TextNoise => "noise of texts",
-            Self::TextIndexes => "indexes of texts",
-            Self::TextHex => "hex of texts",
-            Self::WordLengths => "lengths of words",
+            Self::TextTemplates => "string templates",
+            Self::TextTemplateOf => "template of each string",
+            Self::TextRawLengths => "raw string lengths",
+            Self::TextRaw => "raw strings",
+            Self::TextShapes => "string encodings",
+            Self::TextNumbers => "string numbers",
+            Self::TextNoise => "incompressible string bytes",
+            Self::TextIndexes => "string indexes",
+            Self::TextHex => "string hex",
+            Self::WordLengths => "word lengths",
             Self::Words => "words",
             Self::Ids => "ids",
             Self::Minutes => "minutes",
-            Self::Tallies => "tallies",
+            Self::Tallies => "value counts",
         }
     }
 
-    /// Whether its bytes look drawn at random, so that packing them is in vain.
+    /// Returns true if the column holds random-looking bytes that are not worth compressing.
     fn is_noise(self) -> bool {
         matches!(self, Self::TimesNoise | Self::FieldNoise | Self::Noise | Self::TextNoise | Self::Ids)
     }
 }
 
-/// The header's content.
+/// The decoded block header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: u8,
@@ -218,16 +218,16 @@ struct Frame {
     sum: u32,
 }
 
-/// Where a block lies that is not in memory.
+/// Random access to a block that is not held in memory.
 pub trait BlockBytes: Send + Sync + fmt::Debug {
-    /// Fills `into` from a position in the block.
+    /// Fills `into` with the bytes at offset `at` of the block.
     ///
     /// # Errors
-    /// `BlockError::Cut` where the block ends before; `BlockError::Storage` where the disk refuses.
+    /// `BlockError::Cut` if the range extends past the block, and `BlockError::Storage` if the disk read fails.
     fn read_at(&self, at: usize, into: &mut [u8]) -> Result<(), BlockError>;
 }
 
-/// The bytes of a block: the first of them, and where the others lie unless these are all.
+/// The bytes of a block: a prefix in memory, and a reader for the rest unless the prefix is the whole block.
 #[derive(Clone, Debug)]
 struct Source {
     front: Bytes,
@@ -247,12 +247,12 @@ impl Source {
     }
 }
 
-/// What a block says that its lines and metadata take, raw; 0 where it is none. Nothing of it is checked.
+/// Returns the uncompressed size from a block's header without validating it, or 0 if the header is incomplete.
 pub(super) fn raw_bytes(block: &[u8]) -> u64 {
     block.first_chunk::<HEAD>().map_or(0, |head| u64_at(head, 48))
 }
 
-/// A block whose header and directory are known to be right.
+/// A block with a validated header and directory.
 #[derive(Clone, Debug)]
 pub(super) struct Container {
     source: Source,
@@ -261,13 +261,13 @@ pub(super) struct Container {
 }
 
 impl Container {
-    /// Checks header and directory of a block in memory; looks at no frame.
+    /// Opens an in-memory block, validating its header and directory but no frames.
     pub(super) fn open(bytes: Bytes, kind: u8) -> Result<Self, BlockError> {
         let len = bytes.len();
         Self::read(Source { front: bytes, rest: None }, len, kind)
     }
 
-    /// The same of a block of `len` bytes that lies elsewhere: reads its first `BLOCK_FRONT_BYTES`.
+    /// Like `open`, for an external block of `len` bytes. Reads the first `BLOCK_FRONT_BYTES` eagerly.
     pub(super) fn open_at(place: Arc<dyn BlockBytes>, len: usize, kind: u8) -> Result<Self, BlockError> {
         let mut front = vec![0; len.min(BLOCK_FRONT_BYTES)];
         place.read_at(0, &mut front)?;
@@ -306,7 +306,7 @@ impl Container {
         Ok(Self { source, head, frames })
     }
 
-    /// The bytes of a column, inflated; empty where the block has none.
+    /// Returns a decompressed column, or empty bytes if the block does not have it.
     pub(super) fn column(&self, column: Column) -> Result<Bytes, BlockError> {
         let mut frames = self.frames.iter().filter(|frame| frame.column == column);
         let Some(first) = frames.next() else { return Ok(Bytes::new()) };
@@ -322,7 +322,7 @@ impl Container {
         Ok(whole.into())
     }
 
-    /// A column whose frames are read one by one.
+    /// Returns a reader that loads a column's frames on demand.
     pub(super) fn frames(&self, column: Column) -> Frames {
         let mut end = 0;
         let of_column = self.frames.iter().enumerate().filter(|(_, frame)| frame.column == column);
@@ -342,48 +342,48 @@ impl Container {
         inflate(frame.codec, stored, frame.raw).ok_or(BlockError::Malformed { part })
     }
 
-    /// Name, stored bytes and raw bytes of each column that there is.
+    /// Returns the column name, stored size and uncompressed size of each frame.
     pub(super) fn sizes(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
         self.frames.iter().map(|frame| (frame.column.name(), frame.stored as u64, frame.raw as u64))
     }
 
-    /// What a block in memory takes there, beside this structure.
+    /// Returns the heap memory used, in bytes.
     pub(super) fn memory(&self) -> usize {
         self.source.front.len() + self.frames.len() * size_of::<Frame>()
     }
 
-    /// The block as it was written, where it is in memory.
+    /// Returns the encoded block. Complete only for an in-memory block.
     pub(super) fn bytes(&self) -> &Bytes {
         &self.source.front
     }
 }
 
-/// A column of which each frame is read when it is first needed.
+/// A column whose frames are loaded on first use.
 #[derive(Debug)]
 pub(super) struct Frames {
     block: Container,
     column: Column,
     parts: Box<[FrameOfColumn]>,
-    /// All of them one after the other, once bytes were asked for that lie in several.
+    /// The whole column, loaded if a read spans several frames.
     whole: OnceCell<Bytes>,
 }
 
 #[derive(Debug)]
 struct FrameOfColumn {
-    /// Its frame's place in the directory.
+    /// The frame's index in the directory.
     at: usize,
-    /// Where it ends in the column.
+    /// The frame's end offset in the column.
     end: usize,
     bytes: OnceCell<Bytes>,
 }
 
 impl Frames {
-    /// How many bytes the column has.
+    /// Returns the uncompressed length.
     pub(super) fn len(&self) -> usize {
         self.parts.last().map_or(0, |part| part.end)
     }
 
-    /// So many bytes from a position on. To read none, no frame is looked at.
+    /// Returns `len` bytes at offset `from`. An empty read loads no frame.
     pub(super) fn read(&self, from: usize, len: usize) -> Result<&[u8], BlockError> {
         if len == 0 {
             return Ok(&[]);
@@ -420,7 +420,7 @@ fn read_head(fixed: &[u8; HEAD]) -> Result<Head, BlockError> {
     if head.first_offset > head.last_offset || head.min_timestamp > head.max_timestamp {
         return Err(malformed("ranges"));
     }
-    // It is only told, but heads and segments add it up.
+    // This size is only informational, but heads and segments sum it, so it must be bounded.
     if head.raw_bytes > u64::from(head.rows) * BATCH_RAW_BYTES_MAX as u64 {
         return Err(malformed("raw bytes"));
     }
@@ -453,12 +453,12 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 thread_local! {
-    /// A zstd context for reading. To make one costs more than to read a short frame, and every batch has short frames;
-    /// nothing of one frame is left for the next.
+    /// A reusable zstd context. Creating one costs more than decompressing a short frame, and every batch has short frames. No state
+    /// carries over between frames.
     static INFLATE: RefCell<Option<zstd::bulk::Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// The `raw` bytes that a stored frame holds; `None` where it does not hold so many.
+/// Decompresses a frame. Returns `None` unless the result is exactly `raw` bytes long.
 fn inflate(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
     match codec {
         AS_IS => (stored.len() == raw).then_some(stored),
@@ -467,7 +467,7 @@ fn inflate(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
                 Some(context) => context,
                 None => zstd::bulk::Decompressor::new().ok()?,
             };
-            // The capacity bounds what is written.
+            // The capacity limits the output size.
             let mut out = Vec::with_capacity(raw);
             let read = context.decompress_to_buffer(&stored, &mut out).ok()?;
             *kept = Some(context);
@@ -477,28 +477,28 @@ fn inflate(codec: u8, stored: Bytes, raw: usize) -> Option<Bytes> {
     }
 }
 
-/// A zstd context for writing, used again for every block.
+/// Writes blocks, reusing one zstd context.
 pub(super) struct Deflate {
     context: zstd::bulk::Compressor<'static>,
-    /// Whether anything is packed at all.
+    /// Whether compression is enabled.
     pub(super) packs: bool,
 }
 
 impl Deflate {
-    /// A context of one compression level, which looks for no repetition of fewer bytes than `match_least`; 0: as the level has it.
+    /// Creates a writer with a zstd compression level and minimum match length. A `match_least` of 0 uses the level's default.
     pub(super) fn new(level: i32, match_least: u32) -> Self {
-        let mut context = zstd::bulk::Compressor::new(level).expect("a zstd context is only memory");
-        context.set_parameter(CParameter::MinMatch(match_least)).expect("within the bounds of zstd");
+        let mut context = zstd::bulk::Compressor::new(level).expect("creating a zstd context only allocates memory");
+        context.set_parameter(CParameter::MinMatch(match_least)).expect("the minimum match length is valid for zstd");
         Self { context, packs: true }
     }
 
-    /// Writes a block of these columns; empty columns are left out.
+    /// Encodes a block from these columns, omitting empty ones.
     ///
     /// # Panics
-    /// Where the columns exceed `BLOCK_INFLATED_BYTES_MAX`, which the caller bounds.
+    /// If the columns total more than `BLOCK_INFLATED_BYTES_MAX`.
     pub(super) fn block(&mut self, head: &Head, columns: &[(Column, &[u8])]) -> Vec<u8> {
         let inflated: usize = columns.iter().map(|(_, bytes)| bytes.len()).sum();
-        assert!(inflated <= BLOCK_INFLATED_BYTES_MAX, "a block of {inflated} bytes is beyond its bound");
+        assert!(inflated <= BLOCK_INFLATED_BYTES_MAX, "a block of {inflated} bytes exceeds the size limit");
         let frames: usize = columns.iter().map(|(_, bytes)| bytes.len().div_ceil(BLOCK_FRAME_RAW_BYTES_MAX)).sum();
         let mut out = Vec::with_capacity(HEAD + frames * ENTRY + inflated / 2);
         out.resize(HEAD + frames * ENTRY, 0);
@@ -528,7 +528,7 @@ impl Deflate {
             out.reserve(zstd::zstd_safe::compress_bound(piece.len()));
             let mut behind = Cursor::new(&mut *out);
             behind.set_position(start as u64);
-            let stored = self.context.compress_to_buffer(piece, &mut behind).expect("the buffer holds the worst case");
+            let stored = self.context.compress_to_buffer(piece, &mut behind).expect("the buffer is sized for the worst case");
             if stored < piece.len() - piece.len() / 16 {
                 return ZSTD;
             }
@@ -548,7 +548,7 @@ fn write_head(head: &Head, frames: usize, out: &mut [u8]) {
     out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
     out[4] = VERSION;
     out[5] = head.kind;
-    let frames = u16::try_from(frames).expect("64 MiB are far below 65,536 frames");
+    let frames = u16::try_from(frames).expect("a 64 MiB block has far fewer than 65,536 frames");
     out[6..8].copy_from_slice(&frames.to_le_bytes());
     out[8..12].copy_from_slice(&head.rows.to_le_bytes());
     out[12..16].copy_from_slice(&head.streams.to_le_bytes());
@@ -567,33 +567,32 @@ fn size(len: usize) -> [u8; 4] {
     u32::try_from(len).expect("bounded by BLOCK_INFLATED_BYTES_MAX").to_le_bytes()
 }
 
-/// The block with another content of one column, under right checksums.
+/// Returns the block with one column replaced and valid checksums.
 #[cfg(test)]
 pub(super) fn replace_column(bytes: Bytes, kind: u8, column: usize, content: &[u8]) -> Bytes {
-    let block = Container::open(bytes, kind).expect("a good block");
-    let columns = Column::ALL.map(|column| block.column(column).expect("a good column"));
+    let block = Container::open(bytes, kind).expect("the block is valid");
+    let columns = Column::ALL.map(|column| block.column(column).expect("the column is valid"));
     let mut columns: Vec<(Column, &[u8])> = Column::ALL.into_iter().zip(columns.iter().map(|bytes| &**bytes)).collect();
     columns[column].1 = content;
     Deflate::new(1, 0).block(&block.head, &columns).into()
 }
 
-/// The place of the shapes among them.
+/// The index of the line variables' encodings column in `Column::ALL`.
 #[cfg(test)]
 pub(super) const SHAPES: usize = Column::Shapes as usize - 1;
 
-/// The same of the fields.
+/// The index of the fields' encodings column in `Column::ALL`.
 #[cfg(test)]
 pub(super) const SHAPES_OF_FIELDS: usize = Column::FieldShapes as usize - 1;
 
-/// The columns that say which row has which field, and which value.
+/// The indexes of the per-row metadata columns: schema numbers and dictionary codes.
 #[cfg(test)]
 pub(super) const ROWS_OF_FIELDS: [usize; 2] = [Column::FormOf as usize - 1, Column::FieldIndexes as usize - 1];
 
-/// How many kinds of columns there are.
 #[cfg(test)]
 pub(super) const COLUMNS: usize = Column::ALL.len();
 
-/// The block with other bytes in its header, under a right checksum.
+/// Returns the block with header bytes overwritten and a valid checksum.
 #[cfg(test)]
 pub(super) fn with_head(bytes: Bytes, at: usize, head: &[u8]) -> Bytes {
     let mut bytes = bytes.to_vec();

@@ -1,43 +1,43 @@
-//! Which ids a block may hold, so that a search for one leaves out the blocks without it. An id is a run of ten letters and digits
-//! or more with a digit among them: a trace, a request, a block of a file system. It does not know where filters are kept.
+//! A Bloom filter of the IDs in a block's lines, which lets a search for an ID skip blocks. An ID is a run of at least ten ASCII letters
+//! and digits that contains a digit, such as a trace ID, request ID or file system block ID.
 //!
-//! What is looked for may be a part of an id, so not whole ids are filtered but *minimizers* (Roberts et al., 2004): of each ten
-//! neighbouring letters the six whose hash is the least. Whoever looks for ten letters or more meets the same ones.
+//! A search term may be only part of an ID, so the filter stores *minimizers* (Roberts et al., 2004) instead of whole IDs: for each window
+//! of ten characters, the six-character substring with the lowest hash. Any substring of ten or more characters yields a subset of the ID's
+//! minimizers.
 //!
-//! A filter is a Bloom filter in buckets of 64 bytes, each of which is read and verified alone, and lies at the end of a sealed
-//! block:
+//! The filter is stored at the end of a sealed block, in 64-byte buckets that are read and verified independently:
 //!
 //! ```text
-//! per bucket  60 bytes of bits, u32 crc32c of them, of the bucket's number and of the number of buckets
-//! at the end  u32 number of buckets
+//!   per bucket  60 bytes of bits; u32 crc32c of the bits, the bucket number and the bucket count
+//!   at the end  u32 bucket count
 //! ```
 //!
-//! A minimizer is in one bucket, and sets three bits there.
+//! Each minimizer sets three bits in one bucket.
 
 use super::BlockError;
 use super::frame::BlockBytes;
 use super::masks::{WINDOW, letters, mask, ones, within};
 
-/// Letters of an id, at least.
+/// The minimum length of an ID.
 const LEAST: usize = 10;
-/// Letters of a minimizer.
+/// The length of a minimizer.
 const LETTERS: usize = 6;
 const BUCKET: usize = 64;
 const BITS: u64 = 8 * (BUCKET as u64 - 4);
-/// Bits for each minimizer: one in 16 that is not there seems to be, and an id has several.
+/// Filter bits per minimizer. The false positive rate is about 1 in 16 per minimizer, and an ID has several.
 const BITS_EACH: usize = 6;
 
-/// The filter of some ids, in memory.
+/// An in-memory ID filter.
 #[derive(Clone, Debug)]
 pub struct Filter(Box<[u8]>);
 
 impl Filter {
-    /// Its bytes.
+    /// Returns the size in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it has no byte; it always has some.
+    /// Always false: a filter has at least one bucket.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -51,11 +51,11 @@ impl BlockBytes for Filter {
     }
 }
 
-/// The minimizers of texts, each with its hash.
+/// The hashed minimizers of the IDs in some text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ids(Vec<u64>);
 
-/// The hash of a minimizer, its first letter in the lowest byte.
+/// Hashes a minimizer whose characters are packed in little-endian order.
 fn hash(letters: u64) -> u64 {
     let hash = letters.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash ^ (hash >> 32)
@@ -85,30 +85,29 @@ impl Ids {
             word[..LETTERS].copy_from_slice(letters);
             hash(u64::from_le_bytes(word))
         });
-        let mut before = [(); LEAST - LETTERS].map(|()| hashes.next().expect("an id has ten letters"));
+        let mut before = [(); LEAST - LETTERS].map(|()| hashes.next().expect("an ID has at least ten characters"));
         let (mut end, mut last) = (self.0.len(), None);
         self.0.resize(end + hashes.len(), 0);
         for next in hashes {
             let least = before.into_iter().fold(next, u64::min);
             before = [before[1], before[2], before[3], next];
-            // The least of several hashes is small: mixed once more, all buckets are as full.
+            // The minimum of several hashes is biased low, so mix it again to fill the buckets evenly.
             self.0[end] = (least ^ (least >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             end += usize::from(last.replace(least) != Some(least));
         }
         self.0.truncate(end);
     }
 
-    /// Whether there is none, so that nothing can be left out.
+    /// Returns true if no ID was found, in which case no block can be skipped.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Forgets them.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// The filter that holds them; without any it is one bucket.
+    /// Encodes the Bloom filter, which has at least one bucket.
     pub(super) fn filter(&self) -> Vec<u8> {
         let buckets = (self.different() * BITS_EACH).div_ceil(BITS as usize).max(1);
         let mut filter = vec![0; buckets * BUCKET];
@@ -120,12 +119,12 @@ impl Ids {
             let sum = sum(bucket, number, buckets);
             bucket[BUCKET - 4..].copy_from_slice(&sum.to_le_bytes());
         }
-        filter.extend_from_slice(&u32::try_from(buckets).expect("fewer than bytes of a block").to_le_bytes());
+        filter.extend_from_slice(&u32::try_from(buckets).expect("there are fewer buckets than bytes in a block").to_le_bytes());
         filter
     }
 
-    /// About how many different ones there are, a few in a hundred too low: each marks one bit of eight times as many
-    /// as there are ids, which costs a fraction of sorting them.
+    /// Estimates the number of distinct minimizers, a few percent too low. Counting bits in a bitmap with eight bits per entry is much
+    /// cheaper than sorting.
     fn different(&self) -> usize {
         let words = self.0.len().div_ceil(8).next_power_of_two();
         let mut marks = vec![0_u64; words];
@@ -135,15 +134,15 @@ impl Ids {
         marks.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// The same, to be asked in memory.
+    /// Builds an in-memory filter.
     pub(super) fn into_filter(self) -> Filter {
         Filter(self.filter().into())
     }
 
-    /// Whether what ends with this filter at `end` may hold all of them: `false` is certain.
+    /// Tests these minimizers against the filter that ends at offset `end` of `place`. Returns false only if one is definitely absent.
     ///
     /// # Errors
-    /// `BlockError::Checksum` where a bucket is not what was written, and as the place says.
+    /// `BlockError::Checksum` if a bucket is corrupt, or any read error from `place`.
     pub fn may_be_in(&self, place: &dyn BlockBytes, end: usize) -> Result<bool, BlockError> {
         let damaged = BlockError::Checksum { part: "ids" };
         let (mut count, mut bucket) = ([0; 4], [0; BUCKET]);
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn most_ids_that_are_not_there_are_told_to_be_missing() {
+    fn false_positive_rate_is_below_one_percent() {
         let id = |at: u64| format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) | 1 << 60);
         let filter = filter(&(0..10_000).map(id).collect::<Vec<_>>());
         assert!(filter.0.len() < 10_000 * 4);
@@ -220,9 +219,9 @@ mod tests {
     }
 
     proptest! {
-        /// Stored filters were made by these rules.
+        /// Stored filters depend on this definition, so it must not change.
         #[test]
-        fn minimizers_are_those_of_the_rules(text in "([a-cZ09]{0,80}[ _é@:]?){0,8}") {
+        fn minimizers_match_the_reference_implementation(text in "([a-cZ09]{0,80}[ _é@:]?){0,8}") {
             let words = text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric());
             let of_six = |six: &[u8]| hash(six.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte)));
             let least = words.filter(|word| word.iter().any(u8::is_ascii_digit)).flat_map(|word| {
@@ -235,7 +234,7 @@ mod tests {
         }
 
         #[test]
-        fn what_a_text_holds_may_always_be_there(
+        fn substring_of_an_added_text_is_never_reported_absent(
             texts in prop::collection::vec("[a-c0-9 _-]{0,60}", 1..20), which in any::<prop::sample::Index>(),
             from in any::<prop::sample::Index>(), to in any::<prop::sample::Index>(),
         ) {
@@ -246,7 +245,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_never_makes_an_id_missing(id in "[a-f0-9]{20}", bit in any::<prop::sample::Index>()) {
+        fn flipped_bit_never_causes_a_false_negative(id in "[a-f0-9]{20}", bit in any::<prop::sample::Index>()) {
             let mut filter = filter(&[id.clone() + "0123456789"]);
             let bit = bit.index(filter.0.len() * 8);
             filter.0[bit / 8] ^= 1 << (bit % 8);

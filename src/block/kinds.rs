@@ -1,7 +1,7 @@
-//! Of which kind each row is, where the rows of one kind are stored together: a template of lines, or a form of fields. It does
-//! not know what the kinds are.
+//! Maps each row to its group, for data that is stored grouped by line template or by field schema.
 //!
-//! A column of kinds holds the low byte of each row's kind and, where there are more than 256, then the high byte of each.
+//! The column holds the low byte of each row's group number. If there are more than 256 groups, the high bytes follow. A row's *rank* is
+//! its index within its group.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::BlockError;
 
-/// Appends the kinds of rows, all below `kinds`.
+/// Appends the rows' group numbers, which must all be below `kinds`.
 pub(super) fn put(out: &mut Vec<u8>, of: &[u32], kinds: usize) {
     for plane in 0..planes(kinds) {
         out.extend(of.iter().map(|kind| (kind >> (8 * plane)).to_le_bytes()[0]));
@@ -20,18 +20,18 @@ fn planes(kinds: usize) -> usize {
     if kinds > 256 { 2 } else { 1 }
 }
 
-/// The kinds of rows, which are known to be right.
+/// The validated group number and rank of each row.
 #[derive(Clone, Debug)]
 pub(super) struct Kinds {
     of: Vec<u16>,
-    /// Per row how many rows of its kind come before it.
+    /// Each row's index within its group.
     ranks: Vec<u32>,
 }
 
 impl Kinds {
-    /// Reads the kinds of so many rows; `counts` says how many rows there are of each kind.
+    /// Decodes the column and checks it against `counts`, the expected number of rows in each group.
     pub(super) fn read(bytes: Bytes, rows: usize, counts: &[u32]) -> Result<Self, BlockError> {
-        let malformed = BlockError::Malformed { part: "kinds" };
+        let malformed = BlockError::Malformed { part: "row grouping" };
         if bytes.len() != rows * planes(counts.len()) {
             return Err(malformed);
         }
@@ -47,24 +47,24 @@ impl Kinds {
         if found == counts { Ok(Self { of, ranks }) } else { Err(malformed) }
     }
 
-    /// Adds how many of some rows are of each kind.
+    /// Adds the number of `rows` in each group to `counts`.
     pub(super) fn count(&self, rows: Range<usize>, counts: &mut [u32]) {
         self.of[rows].iter().for_each(|kind| counts[usize::from(*kind)] += 1);
     }
 
-    /// The kind of a row.
+    /// Returns a row's group number.
     #[inline]
     pub(super) fn of(&self, row: usize) -> usize {
         self.of[row].into()
     }
 
-    /// How many rows of its kind come before a row.
+    /// Returns a row's index within its group.
     #[inline]
     pub(super) fn rank(&self, row: usize) -> usize {
         self.ranks[row] as usize
     }
 
-    /// Kind and rank of some rows.
+    /// Returns the group number and rank of each row in the range.
     #[inline]
     pub(super) fn each(&self, rows: Range<usize>) -> impl DoubleEndedIterator<Item = (usize, usize)> {
         self.of[rows.clone()].iter().zip(&self.ranks[rows]).map(|(kind, rank)| (usize::from(*kind), *rank as usize))
@@ -79,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_row_has_its_kind_and_its_place_among_those_like_it(
+        fn group_numbers_and_ranks_round_trip(
             of in prop::collection::vec(0_u32..700, 1..400), more in 0_u32..3,
         ) {
             let kinds = of.iter().max().unwrap() + 1 + more;

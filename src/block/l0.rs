@@ -1,6 +1,7 @@
-//! The batch: records of one tenant in the order they were sent, as they travel, are logged and wait in the head.
-//! Kind 0 of the container in `frame.rs`, with the columns of `column.rs`. Its offsets are relative: the shard
-//! gives its first record an offset when it is applied. It does not know shard, entry or key.
+//! The batch format: one tenant's records in the order they were sent. Used between nodes, in the Raft log and in the head.
+//!
+//! It is kind 0 of the container in `frame.rs`, with the columns of `column.rs`. Offsets are relative: the shard assigns the base offset
+//! when it applies the batch.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,10 +18,10 @@ use crate::limits::BATCH_ROWS_MAX;
 use crate::record::StreamRecords;
 
 const KIND: u8 = 0;
-/// Levels above cost more than the log gains; those below 1 lose a fifth and more of the size.
+/// The zstd level. Higher levels cost more than they save in the Raft log, and levels below 1 compress at least 20% worse.
 const LEVEL: i32 = 1;
 
-/// Encodes batches; keeps its buffers and its zstd context between them.
+/// Encodes batches, reusing its buffers and zstd context.
 pub struct Encoder {
     columns: BatchColumns,
     deflate: Deflate,
@@ -33,18 +34,17 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// An encoder.
     pub fn new() -> Self {
         Self { columns: BatchColumns::default(), deflate: Deflate::new(LEVEL, 0) }
     }
 
-    /// Encodes the records in their order. The same records give the same bytes.
+    /// Encodes the records in order. The output is deterministic.
     ///
     /// # Panics
-    /// Where there is no record, or more than `BATCH_ROWS_MAX`.
+    /// If there are no records or more than `BATCH_ROWS_MAX`.
     pub fn encode(&mut self, tenant: &str, streams: &[StreamRecords]) -> Bytes {
         let rows: usize = streams.iter().map(|stream| stream.records.len()).sum();
-        assert!((1..=BATCH_ROWS_MAX).contains(&rows), "a batch of {rows} rows");
+        assert!((1..=BATCH_ROWS_MAX).contains(&rows), "invalid batch size: {rows} rows");
         let tenant: Arc<str> = tenant.into();
         let mut distinct: Vec<Stream> = Vec::with_capacity(streams.len());
         let mut offset = 0;
@@ -63,8 +63,8 @@ impl Encoder {
         self.columns.finish(KIND, &distinct, &mut self.deflate).into()
     }
 
-    /// One batch of the records of several whose streams are kept, in their order; `keeps` is asked with the index of a stream in its
-    /// batch.
+    /// Concatenates `batches` into one, including only the streams for which `keeps` returns true. `keeps` receives a stream's index within
+    /// its own batch.
     fn write(&mut self, batches: &[Rows], keeps: impl Fn(u32) -> bool, packs: bool) -> Result<L0, BlockError> {
         let (mut distinct, mut seen, mut offset) = (Vec::new(), BTreeMap::new(), 0);
         for rows in batches {
@@ -93,32 +93,32 @@ impl Encoder {
 }
 
 thread_local! {
-    /// Keeps its buffers and its zstd context from one join to the next.
+    /// The encoder for joining and filtering batches, kept to reuse its buffers and zstd context.
     static JOINER: RefCell<Encoder> = RefCell::new(Encoder::new());
 }
 
-/// One batch of the records of several, one after the other; `packs` says whether it is worth to make it small. It may hold streams
-/// of several tenants, and so is none that may travel or be logged.
+/// Concatenates batches into one, compressing it if `packs` is set. The result may mix tenants, so it must not be sent to other nodes or
+/// written to the Raft log.
 ///
 /// # Errors
-/// Where one of them is damaged.
+/// If a batch is corrupt.
 ///
 /// # Panics
-/// Where they are none, or have more than `BATCH_ROWS_MAX` records.
+/// If `batches` is empty or has more than `BATCH_ROWS_MAX` records in total.
 pub fn join(batches: &[&L0], packs: bool) -> Result<L0, BlockError> {
     let rows: u32 = batches.iter().map(|batch| batch.len()).sum();
-    assert!((1..=BATCH_ROWS_MAX).contains(&(rows as usize)), "a batch of {rows} rows");
-    // All are read before the first is written: where one is damaged nothing is left behind.
+    assert!((1..=BATCH_ROWS_MAX).contains(&(rows as usize)), "invalid batch size: {rows} rows");
+    // Decode all batches first, so that a corrupt one leaves no partial state in the shared encoder.
     let read = batches.iter().map(|batch| batch.rows(0, Projection::ALL)).collect::<Result<Vec<Rows>, _>>()?;
     JOINER.with_borrow_mut(|encoder| encoder.write(&read, |_| true, packs))
 }
 
-/// Raw bytes of lines and metadata that a batch says it holds, before it is opened; 0 where it is none.
+/// Returns the uncompressed size from a batch's header without validating it, or 0 if the header is incomplete.
 pub fn raw_bytes(batch: &[u8]) -> u64 {
     frame::raw_bytes(batch)
 }
 
-/// A batch whose header, directory and streams are known to be right; cheap to clone.
+/// A batch with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct L0 {
     block: Container,
@@ -126,7 +126,7 @@ pub struct L0 {
 }
 
 impl L0 {
-    /// Checks header, directory and streams; inflates nothing else.
+    /// Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
         let block = Container::open(bytes, KIND)?;
         let head = &block.head;
@@ -141,17 +141,17 @@ impl L0 {
         Ok(Self { block, streams: streams.into() })
     }
 
-    /// How many records it holds.
+    /// Returns the number of records.
     pub fn len(&self) -> u32 {
         self.block.head.rows
     }
 
-    /// Whether it holds none; it never does.
+    /// Always false: a batch has at least one record.
     pub fn is_empty(&self) -> bool {
         self.block.head.rows == 0
     }
 
-    /// What it spans once its first record has the offset `base`.
+    /// Returns the batch's offset range, time range and size, given that its first record has offset `base`.
     pub fn summary(&self, base: u64) -> Summary {
         let head = &self.block.head;
         Summary {
@@ -164,55 +164,54 @@ impl L0 {
         }
     }
 
-    /// Its distinct streams, all of one tenant.
+    /// Returns the distinct streams, which all belong to one tenant.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
 
-    /// The same batch with streams that compare equal to its own: labels that are known elsewhere are then held once.
+    /// Replaces the streams with equal ones, to share label allocations with the caller.
     ///
     /// # Panics
-    /// Where a stream is not equal to the batch's own.
+    /// If `same` differs from the batch's streams.
     pub fn share_streams(mut self, same: Vec<Stream>) -> Self {
-        assert!(*self.streams == same, "a batch keeps its streams");
+        assert!(*self.streams == same, "the replacement streams must equal the batch's streams");
         self.streams = same.into();
         self
     }
 
-    /// The same without the records of some streams; `keep` says of each stream whether they stay.
+    /// Returns a batch with only the streams whose entry in `keep` is true.
     ///
     /// # Errors
-    /// Where it is damaged.
+    /// If the batch is corrupt.
     ///
     /// # Panics
-    /// Where nothing would stay.
+    /// If no record would remain.
     pub fn only(&self, keep: &[bool]) -> Result<Self, BlockError> {
         let rows = self.rows(0, Projection::ALL)?;
         JOINER.with_borrow_mut(|encoder| encoder.write(&[rows], |stream| keep[stream as usize], true))
     }
 
-    /// What it takes in memory, labels that are shared not counted.
+    /// Returns the memory used in bytes, excluding shared labels.
     pub fn memory(&self) -> u64 {
         let streams = self.streams.len() * size_of::<Stream>();
         (size_of::<Self>() + self.block.memory() + streams) as u64
     }
 
-    /// The tenant of all its records.
     pub fn tenant(&self) -> &str {
         &self.streams[0].tenant
     }
 
-    /// The batch as it was encoded.
+    /// Returns the encoded batch.
     pub fn bytes(&self) -> &Bytes {
         self.block.bytes()
     }
 
-    /// Its records, of which each column is read when it is first needed; the first has the offset `base`.
+    /// Returns a lazy reader of the records. The first has offset `base`.
     pub fn records(&self, base: u64) -> Result<Records, BlockError> {
         Records::open(&self.block, &self.streams, Some(base))
     }
 
-    /// Decodes its records, in the order they were sent; verifies the checksum of everything it reads.
+    /// Decodes the records in the order they were sent, verifying the checksum of every frame read.
     pub fn rows(&self, base: u64, projection: Projection) -> Result<Rows, BlockError> {
         self.records(base)?.into_rows(projection)
     }

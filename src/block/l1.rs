@@ -1,5 +1,6 @@
-//! The sealed block: records in the order of tenant, stream, time and offset, as segments keep them. Kind 1 of the
-//! container in `frame.rs`, with the columns of `column.rs`. It does not know segment or shard.
+//! The sealed block format, used in segments: records sorted by tenant, stream, timestamp and offset.
+//!
+//! It is kind 1 of the container in `frame.rs`, with the columns of `column.rs`.
 
 use std::sync::Arc;
 
@@ -15,16 +16,16 @@ use super::text::{CutLines, Line, Text};
 use crate::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 const KIND: u8 = 1;
-/// Measured on real logs sorted by stream: level 3 saves 4 % over level 1.
+/// The zstd level. On real logs sorted by stream, level 3 saves 4% over level 1.
 const LEVEL: i32 = 3;
-/// Measured on the same: shorter repetitions save nothing, and the indexes take half as long again to read.
+/// The minimum zstd match length. On the same logs, shorter matches save nothing and make dictionary codes take 50% longer to read.
 const MATCH_LEAST: u32 = 6;
 
-/// Encodes sealed blocks row by row; keeps its buffers and its zstd context between them.
+/// Encodes sealed blocks row by row, reusing its buffers and zstd context.
 pub struct Encoder {
     columns: SealedColumns,
     streams: Vec<Stream>,
-    /// What the labels take: a stream per row may outgrow the lines.
+    /// The size of the labels, which can exceed that of the lines if each row has its own stream.
     label_bytes: usize,
     deflate: Deflate,
 }
@@ -36,7 +37,6 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// An encoder.
     pub fn new() -> Self {
         Self {
             columns: SealedColumns::new(),
@@ -46,7 +46,7 @@ impl Encoder {
         }
     }
 
-    /// Adds a row. Rows come in the order of stream, time and offset; the caller sorts.
+    /// Adds a row. The caller must add rows sorted by stream, timestamp and offset.
     pub fn push<'a>(
         &mut self,
         stream: &Stream,
@@ -59,7 +59,7 @@ impl Encoder {
         self.columns.push(stream, offset, timestamp, Line::Whole(line), metadata);
     }
 
-    /// The same for a row of another sealed block, whose line need not be cut again.
+    /// Like `push`, for a row from another sealed block, whose line is already split into template and values.
     pub fn push_cut(&mut self, stream: &Stream, CutRows { rows, lines }: &CutRows, row: usize) {
         let stream = self.index(stream);
         self.columns.push(stream, rows.offset(row), rows.timestamp(row), lines.get(row), rows.metadata_bytes(row));
@@ -73,21 +73,20 @@ impl Encoder {
         u32::try_from(self.streams.len() - 1).expect("no more streams than rows")
     }
 
-    /// Whether the block has its size and should be finished before the next row.
+    /// Returns true if the block has reached its target size and should be finished before the next row.
     pub fn is_full(&self) -> bool {
         self.columns.raw_bytes() + self.label_bytes as u64 >= BLOCK_RAW_BYTES as u64
             || self.columns.rows() >= BLOCK_ROWS_MAX
     }
 
-    /// Whether it has no row.
     pub fn is_empty(&self) -> bool {
         self.columns.rows() == 0
     }
 
-    /// Writes the block and starts the next. The same rows give the same bytes.
+    /// Encodes the block and resets the encoder. The output is deterministic.
     ///
     /// # Panics
-    /// Where it has no row.
+    /// If there are no rows.
     pub fn finish(&mut self) -> Bytes {
         let block = self.columns.finish(KIND, &self.streams, &mut self.deflate);
         self.streams.clear();
@@ -96,7 +95,7 @@ impl Encoder {
     }
 }
 
-/// The records of a sealed block on their way into another. Their lines stay templates and values.
+/// The rows of a sealed block, ready for compaction into another. Lines stay split into templates and values.
 #[derive(Debug)]
 pub struct CutRows {
     rows: Rows,
@@ -104,13 +103,13 @@ pub struct CutRows {
 }
 
 impl CutRows {
-    /// All of them but the lines.
+    /// Returns the rows without their lines.
     pub fn rows(&self) -> &Rows {
         &self.rows
     }
 }
 
-/// A sealed block whose header, directory and streams are known to be right; cheap to clone.
+/// A sealed block with a validated header, directory and stream list. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct L1 {
     block: Container,
@@ -118,15 +117,15 @@ pub struct L1 {
 }
 
 impl L1 {
-    /// Checks header, directory and streams of a block in memory; inflates nothing else.
+    /// Opens an in-memory block. Validates the header, directory and streams, without decompressing other columns.
     pub fn open(bytes: Bytes) -> Result<Self, BlockError> {
         let block = Container::open(bytes, KIND)?;
         let streams = column::streams(&block)?.into();
         Self::with(block, streams)
     }
 
-    /// The same of a block of `len` bytes that lies elsewhere, whose streams are known there: to read them from the block takes
-    /// longer than most searches of it. Of the rest only the columns are read that are needed.
+    /// Opens an external block of `len` bytes, whose columns are read on demand. The caller supplies the streams, because decoding them
+    /// takes longer than most searches.
     pub fn open_at(place: Arc<dyn BlockBytes>, len: usize, streams: Arc<[Stream]>) -> Result<Self, BlockError> {
         Self::with(Container::open_at(place, len, KIND)?, streams)
     }
@@ -138,7 +137,7 @@ impl L1 {
         Ok(Self { block, streams })
     }
 
-    /// What it spans.
+    /// Returns the block's offset range, time range and size.
     pub fn summary(&self) -> Summary {
         let head = &self.block.head;
         Summary {
@@ -151,22 +150,22 @@ impl L1 {
         }
     }
 
-    /// Its distinct streams, sorted.
+    /// Returns the distinct streams, sorted.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
 
-    /// Name, stored bytes and raw bytes of each column.
+    /// Returns the column name, stored size and uncompressed size of each frame.
     pub fn sizes(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
         self.block.sizes()
     }
 
-    /// Its records, of which each column is read when it is first needed.
+    /// Returns a lazy reader of the records.
     pub fn records(&self) -> Result<Records, BlockError> {
         Records::open(&self.block, &self.streams, None)
     }
 
-    /// Its records for [`Encoder::push_cut`].
+    /// Decodes the rows for [`Encoder::push_cut`].
     pub fn cut_rows(&self) -> Result<CutRows, BlockError> {
         let rows = self.rows(Projection { lines: false, metadata: true })?;
         let lines = CutLines::new(&Text::of_lines(&self.block)?)?;
@@ -175,8 +174,8 @@ impl L1 {
         Ok(CutRows { rows, lines })
     }
 
-    /// What [`Rows::digest`] makes of its records. Each line is hashed as it is rebuilt, and is not checked for UTF-8: an equal digest
-    /// proves that.
+    /// Computes the same value as [`Rows::digest`], hashing each line as it is reconstructed. Skips UTF-8 validation, which a matching
+    /// digest makes redundant.
     pub fn digest(&self) -> Result<u128, BlockError> {
         let (rows, text) = (self.rows(Projection { lines: false, metadata: true })?, Text::of_lines(&self.block)?);
         let (mut lines, mut bytes) = (text.all_lines()?, 0);
@@ -190,7 +189,7 @@ impl L1 {
         Ok(digest)
     }
 
-    /// Decodes its records, in the order of stream, time and offset; verifies the checksum of everything it reads.
+    /// Decodes the records, sorted by stream, timestamp and offset. Verifies the checksum of every frame read.
     pub fn rows(&self, projection: Projection) -> Result<Rows, BlockError> {
         self.records()?.into_rows(projection)
     }

@@ -1,11 +1,11 @@
-//! Classifies 64 bytes at once with vector instructions. Bit 0 of a mask stands for the first byte.
+//! SIMD byte classification, 64 bytes at a time. Bit 0 of a mask corresponds to the first byte.
 
 use wide::u8x16;
 
-/// Bytes that are classified at once.
+/// The number of bytes per mask.
 pub(super) const WINDOW: usize = 64;
 
-/// The mask of the bytes for which `test` gives all ones.
+/// Returns a bit mask of the bytes for which `test` yields all ones.
 #[inline(always)]
 pub(super) fn mask(window: &[u8; WINDOW], test: impl Fn(u8x16) -> u8x16) -> u64 {
     let (lanes, _) = window.as_chunks::<16>();
@@ -13,26 +13,26 @@ pub(super) fn mask(window: &[u8; WINDOW], test: impl Fn(u8x16) -> u8x16) -> u64 
     bits(0) | bits(1) | bits(2) | bits(3)
 }
 
-/// Tests for one byte.
+/// Matches bytes equal to `byte`.
 #[inline(always)]
 pub(super) fn is(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.simd_eq(u8x16::splat(byte))
 }
 
-/// Tests for the bytes from `first` to `last`.
+/// Matches bytes in `first..=last`.
 #[inline(always)]
 pub(super) fn within(bytes: u8x16, first: u8, last: u8) -> u8x16 {
     let above = bytes - u8x16::splat(first);
     above.min(u8x16::splat(last - first)).simd_eq(above)
 }
 
-/// Tests for the letters of ASCII.
+/// Matches ASCII letters.
 #[inline(always)]
 pub(super) fn letters(bytes: u8x16) -> u8x16 {
     within(bytes | u8x16::splat(0x20), b'a', b'z')
 }
 
-/// The positions of the bits that are set, ascending.
+/// Iterates over the positions of the set bits, in ascending order.
 #[inline]
 pub(super) fn ones(mut mask: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
@@ -42,7 +42,7 @@ pub(super) fn ones(mut mask: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The masks of the bytes from `first` to `last` in a text of any length.
+/// Returns one mask per 64-byte window, marking the bytes in `first..=last`.
 #[inline]
 pub(super) fn all_within(bytes: &[u8], first: u8, last: u8) -> impl Iterator<Item = u64> {
     let (windows, rest) = bytes.as_chunks();
@@ -58,7 +58,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn masks_name_the_bytes_that_a_plain_loop_finds(
+        fn simd_masks_match_a_scalar_loop(
             bytes in prop::collection::vec(any::<u8>(), 0..200),
             ends in any::<(u8, u8)>(),
         ) {

@@ -1,30 +1,29 @@
-//! How many rows of a sealed block lie in each minute: whoever counts by whole minutes reads no times. It does not know what
-//! streams are.
+//! Precomputed row counts per minute, so that queries with whole-minute windows need not decode timestamps.
 //!
-//! A minute is named by its end, and holds its end and not its start, as the windows of queries do. Per run of a stream the
-//! column has:
+//! Like a query window, a minute is identified by its end, includes its end and excludes its start. For each stream run, the column holds:
 //!
 //! ```text
-//! signed varint  minutes from the first one of the run before (for the first run: from 1970) to that of this run
-//! varints        the rows of each minute from there on, until they are all rows of the run; behind a 0, how many more minutes
-//!                have none
+//!   signed varint  the run's first minute, as a delta from the previous run's (from 1970 for the first run)
+//!   varints        the row count of each following minute, until all rows of the run are covered;
+//!                  a 0 is followed by the number of additional empty minutes
 //! ```
 //!
-//! It is left out where it would take more than a byte for [`ROWS_A_BYTE`] rows: times are read then.
+//! The column is omitted if it would take more than one byte per [`ROWS_A_BYTE`] rows. Queries then read the timestamps.
 
 use std::ops::Range;
 
 use super::column::{ROWS_A_BYTE, Reader, put, zigzag};
 
-/// Nanoseconds of a minute.
+/// One minute in nanoseconds.
 pub const MINUTE: i64 = 60 * 1_000_000_000;
 
-/// The minute that a time lies in, counted from 1970.
+/// Returns the minute since 1970 that contains `time`, rounding up.
 fn minute_of(time: i64) -> i64 {
     time.div_euclid(MINUTE) + i64::from(time.rem_euclid(MINUTE) > 0)
 }
 
-/// The column of the times of some rows, which ascend in each run; nothing where it is left out. A run is a stream and its rows.
+/// Encodes the column, or returns nothing if it should be omitted. `runs` holds pairs of stream index and row count. Timestamps must ascend
+/// within each run.
 pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
     let (mut out, mut rest, mut before) = (Vec::new(), times, 0);
     for (_, rows) in runs {
@@ -52,7 +51,7 @@ pub(super) fn write(times: &[i64], runs: &[(u32, u32)]) -> Vec<u8> {
     out
 }
 
-/// Gives `met` the stream, the end of a minute and the rows in it, for all rows; `None` where the column is not one of these runs.
+/// Calls `met` with the stream index, end time and row count of each non-empty minute. Returns `None` if the column does not match `runs`.
 pub(super) fn read(bytes: &[u8], runs: &[(u32, Range<u32>)], met: &mut dyn FnMut(u32, i64, u32)) -> Option<()> {
     let (mut reader, mut before) = (Reader(bytes), 0_i64);
     for (stream, run) in runs {
@@ -82,7 +81,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_rows_of_a_minute_are_those_after_its_start_through_its_end(
+        fn minute_excludes_its_start_and_includes_its_end(
             runs in prop::collection::vec((0_i64..400, prop::collection::vec((0_i64..4, -2_i64..3), 1..200)), 1..4),
         ) {
             let (mut times, mut counted, mut expected) = (Vec::new(), Vec::new(), std::collections::BTreeMap::new());
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn minutes_are_left_out_where_rows_are_few_or_the_last_has_no_end() {
+    fn column_is_omitted_for_sparse_rows_or_if_the_last_minute_overflows() {
         let hours: Vec<i64> = (0..100).map(|hour| hour * 60 * MINUTE).collect();
         assert!(write(&hours, &[(0, 100)]).is_empty());
         assert!(write(&[i64::MAX; 100], &[(0, 100)]).is_empty());

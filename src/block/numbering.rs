@@ -1,24 +1,24 @@
-//! Numbers things in the order in which they first come, by a hash of each: an open table that is used again for every
-//! column, so that no order depends on where something lies in memory. It does not keep the things.
+//! Assigns consecutive IDs to items in order of first appearance, independent of memory addresses.
+//!
+//! This is a reusable open-addressing hash table. It stores only hashes and IDs; the caller stores the items.
 
-/// The numbers given out so far.
+/// Maps items to consecutive IDs.
 #[derive(Debug, Default)]
 pub(super) struct Numbering {
-    /// Hash and number, counted from 1; 0 is a free slot. A power of two, at most half of it taken.
+    /// Pairs of hash and ID + 1, where 0 marks a free slot. The length is a power of two, and at most half of the slots are used.
     slots: Vec<(u32, u32)>,
     given: u32,
 }
 
 impl Numbering {
-    /// Forgets everything, and makes room for some things.
+    /// Clears the table and reserves space for `things` items.
     pub(super) fn begin(&mut self, things: usize) {
         self.slots.clear();
         self.slots.resize((2 * things).next_power_of_two().max(8), (0, 0));
         self.given = 0;
     }
 
-    /// The number of a thing with this hash, counted from 0, where `is` says that a number is the thing's; a new one, and
-    /// `true`, where none is.
+    /// Returns the ID of the item with this hash, and whether the ID is new. `is` tests whether an existing ID belongs to the item.
     pub(super) fn number(&mut self, hash: u64, mut is: impl FnMut(u32) -> bool) -> (u32, bool) {
         if self.slots.len() <= 2 * self.given as usize {
             self.grow();
@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn things_are_numbered_as_they_first_come_whatever_their_hashes(
+        fn ids_follow_first_appearance_despite_hash_collisions(
             things in prop::collection::vec(0_u64..60, 0..200), room in 0_usize..300, bits in 0_u32..7,
         ) {
             let mut numbering = Numbering::default();

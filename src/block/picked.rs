@@ -1,38 +1,36 @@
-//! Rows of a block that were picked, ascending. They are kept as runs: often it is whole streams, or all rows, and of few
-//! rows each is a run. It does not know why they were picked.
+//! A selection of rows in a block. It is stored as sorted ranges, because selections are often whole streams or the whole block.
 
 use std::ops::Range;
 
 use super::masks::{WINDOW, ones};
 
-/// Some rows of a block.
+/// A sorted set of row numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Picked {
-    /// Ascending, none empty, and none beginning where the one before it ends.
+    /// Sorted, non-empty and non-adjacent ranges.
     runs: Vec<Range<u32>>,
     len: usize,
 }
 
 impl Picked {
-    /// The first `rows` rows.
+    /// Selects rows `0..rows`.
     pub fn all(rows: u32) -> Self {
         std::iter::once(0..rows).collect()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// How many there are.
+    /// Returns the number of selected rows.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Adds the rows from the first before the second, which come after all that are there.
+    /// Appends a range of rows.
     ///
     /// # Panics
-    /// Where they do not.
+    /// If the range does not come after all selected rows.
     #[inline]
     pub fn push(&mut self, run: Range<u32>) {
         if run.is_empty() {
@@ -42,34 +40,32 @@ impl Picked {
         match self.runs.last_mut() {
             Some(last) if last.end == run.start => last.end = run.end,
             last => {
-                assert!(last.is_none_or(|last| last.end < run.start), "rows are picked in their order");
+                assert!(last.is_none_or(|last| last.end < run.start), "rows must be selected in ascending order");
                 self.runs.push(run);
             }
         }
     }
 
-    /// The rows, as runs of neighbours.
+    /// Returns the ranges of consecutive rows.
     pub fn runs(&self) -> &[Range<u32>] {
         &self.runs
     }
 
-    /// The rows one by one.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         self.runs.iter().flat_map(|run| run.start as usize..run.end as usize)
     }
 
-    /// Removes all of them.
     pub fn clear(&mut self) {
         self.runs.clear();
         self.len = 0;
     }
 
-    /// Keeps those that `stays` says.
+    /// Keeps the rows for which `stays` returns true.
     pub fn retain(&mut self, mut stays: impl FnMut(usize) -> bool) {
         self.retain_masks(|rows| rows.enumerate().fold(0, |mask, (at, row)| mask | u64::from(stays(row)) << at));
     }
 
-    /// The same for up to 64 neighbours at once: `stay` answers a bit for each, the lowest for the first.
+    /// Like `retain`, for up to 64 consecutive rows at a time. `stay` returns one bit per row, with the first row in bit 0.
     pub(super) fn retain_masks(&mut self, mut stay: impl FnMut(Range<usize>) -> u64) {
         for run in std::mem::take(self).runs {
             for from in run.clone().step_by(WINDOW) {
@@ -98,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_rows_that_stay_are_those_that_were_picked_and_pass(chosen in prop::collection::vec(any::<(bool, bool)>(), 0..80)) {
+        fn retain_keeps_the_selected_rows_that_pass(chosen in prop::collection::vec(any::<(bool, bool)>(), 0..80)) {
             let rows = |of: fn(&(bool, bool)) -> bool| -> Vec<usize> {
                 (0..chosen.len()).filter(|row| of(&chosen[*row])).collect()
             };

@@ -1,29 +1,30 @@
-//! Numbers as planes of bytes: the low byte of each number, then the next byte of each, and so on, as many as the greatest
-//! needs. A plane whose bytes look drawn at random is kept apart from the others: packing it is in vain, and beside it those
-//! others would pack worse. It does not know what the numbers are.
+//! Byte-plane encoding of integers: the lowest byte of every number, then the next byte of every number, and so on up to the width of the
+//! largest.
+//!
+//! Planes that look random are stored separately. They are incompressible, and would make the neighbouring planes compress worse.
 
 use std::ops::Range;
 
-/// Bytes of a plane that are looked at to see whether they are noise.
+/// The number of bytes sampled to decide whether a plane is incompressible.
 const SAMPLE: usize = 256;
-/// Fewer bytes than this are not judged.
+/// Planes shorter than this are always treated as compressible.
 const SAMPLE_LEAST: usize = 24;
 
-/// The planes of numbers under way: those that are packed, and noise.
+/// Output buffers for compressible and incompressible planes.
 #[derive(Debug, Default)]
 pub(super) struct Planes {
     pub(super) packed: Vec<u8>,
     pub(super) noise: Vec<u8>,
 }
 
-/// Where the planes of one column begin, how many there are, and which of them are noise, from the lowest bit on.
+/// The number of planes in a column, and a mask of the incompressible ones (bit 0 is the lowest plane).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) bytes: u8,
     pub(super) noise: u8,
 }
 
-/// Planes that a number takes; zero takes none.
+/// Returns the number of planes needed for `value`. Zero needs none.
 pub(super) fn width(value: u64) -> u8 {
     8 - (value.leading_zeros() / 8) as u8
 }
@@ -32,7 +33,7 @@ fn byte(value: u64, plane: u8) -> u8 {
     (value >> (8 * plane)).to_le_bytes()[0]
 }
 
-/// Whether at least half of the bytes looked at are different: of random ones two thirds are.
+/// Returns true if at least half of the sampled bytes are distinct. For random bytes, about two thirds are.
 fn is_noise(values: &[u64], plane: u8) -> bool {
     if values.len() < SAMPLE_LEAST {
         return false;
@@ -49,7 +50,7 @@ fn is_noise(values: &[u64], plane: u8) -> bool {
 }
 
 impl Planes {
-    /// Adds the planes of some numbers.
+    /// Appends the planes of `values`.
     pub(super) fn put(&mut self, values: &[u64]) -> Layout {
         let bytes = width(values.iter().fold(0, |all, value| all | value));
         let mut noise = 0;
@@ -72,18 +73,18 @@ impl Planes {
 }
 
 impl Layout {
-    /// `None` where it is none that [`Planes::put`] gives.
+    /// Returns `None` for a layout that [`Planes::put`] cannot produce.
     pub(super) fn new(bytes: u8, noise: u8) -> Option<Self> {
         (bytes <= 8 && u32::from(noise) >> bytes == 0).then_some(Self { bytes, noise })
     }
 
-    /// How many planes are packed, and how many are noise.
+    /// Returns the number of compressible and of incompressible planes.
     pub(super) fn counts(self) -> (usize, usize) {
         let noise = self.noise.count_ones() as usize;
         (usize::from(self.bytes) - noise, noise)
     }
 
-    /// The planes of `count` numbers; `None` where the columns end before. `packed` and `noise` begin with them.
+    /// Reads the planes of `count` numbers from the start of `packed` and `noise`. Returns `None` if either is too short.
     pub(super) fn read<'a>(self, packed: &'a [u8], noise: &'a [u8], count: usize) -> Option<Numbers<'a>> {
         let mut numbers = Numbers { planes: [&[]; 8], bytes: self.bytes, count };
         let (mut packed, mut noise) = (packed, noise);
@@ -96,7 +97,7 @@ impl Layout {
     }
 }
 
-/// Numbers that are read from their planes.
+/// Integers that are decoded from their byte planes on access.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Numbers<'a> {
     planes: [&'a [u8]; 8],
@@ -105,31 +106,28 @@ pub(super) struct Numbers<'a> {
 }
 
 impl<'a> Numbers<'a> {
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
-    /// No number is greater.
+    /// Returns an upper bound for the numbers.
     pub(super) fn most(&self) -> u64 {
         u64::MAX.checked_shr(64 - 8 * u32::from(self.bytes)).unwrap_or(0)
     }
 
-    /// The number at a position.
     #[inline]
     pub(super) fn get(&self, at: usize) -> u64 {
         let planes = self.planes[..usize::from(self.bytes)].iter();
         planes.rev().fold(0, |number, plane| number << 8 | u64::from(plane[at]))
     }
 
-    /// All of them.
     pub(super) fn all(&self) -> Vec<u64> {
         let mut all = Vec::with_capacity(self.count);
         self.each(0..self.count, |number| all.push(number));
         all
     }
 
-    /// Calls `met` with the numbers at some positions. As many planes as most columns have are read side by side.
+    /// Calls `met` with each number in `range`. Has fast paths for up to five planes, which covers most columns.
     #[inline]
     pub(super) fn each(&self, range: Range<usize>, mut met: impl FnMut(u64)) {
         let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(|plane| self.planes[plane].get(range.clone()).unwrap_or(&[]));
@@ -147,7 +145,7 @@ impl<'a> Numbers<'a> {
         }
     }
 
-    /// Calls `met` with the position of each number that is `wanted`.
+    /// Calls `met` with the position of each number equal to `wanted`.
     pub(super) fn positions_of(&self, wanted: u64, mut met: impl FnMut(usize)) {
         if width(wanted) > self.bytes {
             return;
@@ -156,7 +154,7 @@ impl<'a> Numbers<'a> {
             (0..self.count).for_each(met);
             return;
         }
-        // A plane of noise leaves the fewest to be looked at; the lowest is the likeliest to be one.
+        // Scan the lowest plane. It is the most likely to be random, and so yields the fewest candidates.
         for at in memchr::memchr_iter(byte(wanted, 0), self.planes[0]) {
             if self.get(at) == wanted {
                 met(at);
@@ -173,7 +171,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_come_back_from_their_planes(
+        fn numbers_round_trip_through_byte_planes(
             values in prop_oneof![
                 prop::collection::vec(any::<u64>(), 0..300),
                 prop::collection::vec(0_u64..3, 0..300),
@@ -199,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn random_planes_are_kept_apart_from_those_that_say_something() {
+    fn random_planes_are_stored_separately() {
         let mut state = 1_u64;
         let mut random = || {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

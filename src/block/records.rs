@@ -1,5 +1,4 @@
-//! The records of a batch or of a sealed block before they are decoded: each column is read when it is first needed, and of
-//! most searches few are. It does not know which of the two it reads but where their columns differ.
+//! Lazy access to the records of a batch or a sealed block. Each column is decoded on first use, and most searches need only a few.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -19,15 +18,15 @@ use super::rows::{Metadata, Projection, Rows, Stream};
 use super::text::{Classifier, Judge, Text, mark_pieces};
 use super::{BlockError, once};
 
-/// Lines are searched one by one where so many times more are not asked for.
+/// A batch's lines are searched individually if fewer than one in this many rows is selected.
 const FEW_ROWS: usize = 4;
 
-/// Records whose streams are known.
+/// A lazy reader of the records in a batch or sealed block.
 #[derive(Debug)]
 pub struct Records {
     block: Container,
     streams: Arc<[Stream]>,
-    /// The offset of the first record of a batch; a sealed block has offsets of its own.
+    /// The offset of a batch's first record. `None` for a sealed block, which stores absolute offsets.
     base: Option<u64>,
     runs: Vec<(u32, Range<u32>)>,
     times: OnceCell<Vec<i64>>,
@@ -38,7 +37,7 @@ pub struct Records {
 
 #[derive(Debug)]
 enum Lines {
-    /// The end of each, and the lines one after the other.
+    /// Each line's end offset, and the concatenated lines.
     Whole(Vec<u32>, String),
     Templates(Box<Text>),
 }
@@ -51,7 +50,7 @@ enum Beside {
 }
 
 impl Records {
-    /// Reads which rows each stream has, and nothing else.
+    /// Reads only the runs column.
     pub(super) fn open(block: &Container, streams: &Arc<[Stream]>, base: Option<u64>) -> Result<Self, BlockError> {
         Ok(Self {
             block: block.clone(),
@@ -65,38 +64,37 @@ impl Records {
         })
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.block.head.rows as usize
     }
 
-    /// Whether there is none; there always is one.
+    /// Always false: a block has at least one record.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The distinct streams; [`Records::runs`] points into them.
+    /// Returns the distinct streams, which [`Records::runs`] indexes.
     pub fn streams(&self) -> &[Stream] {
         &self.streams
     }
 
-    /// The same records, with each stream replaced by what `replace` returns for it.
+    /// Replaces each stream with the result of `replace`.
     #[must_use]
     pub fn map_streams(self, replace: impl FnMut(&Stream) -> Stream) -> Self {
         Self { streams: self.streams.iter().map(replace).collect(), ..self }
     }
 
-    /// The index of a stream and rows of it, in the order of the rows.
+    /// Returns pairs of stream index and row range, in row order.
     pub fn runs(&self) -> &[(u32, Range<u32>)] {
         &self.runs
     }
 
-    /// Whether the times of each stream ascend.
+    /// Returns true if timestamps are sorted within each stream, as they are in a sealed block.
     pub fn ascend(&self) -> bool {
         self.base.is_none()
     }
 
-    /// Per row its timestamp, in nanoseconds since the Unix epoch.
+    /// Returns each row's timestamp, in nanoseconds since the Unix epoch.
     pub fn timestamps(&self) -> Result<&[i64], BlockError> {
         let times = once(&self.times, || {
             let times = match self.base {
@@ -109,7 +107,7 @@ impl Records {
         times.map(Vec::as_slice)
     }
 
-    /// Per row its offset in the shard.
+    /// Returns each row's offset in the shard.
     pub fn offsets(&self) -> Result<&[u64], BlockError> {
         let malformed = BlockError::Malformed { part: "offsets" };
         let offsets = once(&self.offsets, || match self.base {
@@ -146,7 +144,7 @@ impl Records {
         })
     }
 
-    /// Keeps of `rows` those whose line holds a text, or those whose line does not.
+    /// Keeps the rows whose line contains `text`, or, if `holds` is false, those whose line does not.
     pub fn retain(&self, text: &Finder<'_>, holds: bool, rows: &mut Picked) -> Result<(), BlockError> {
         if text.needle().is_empty() {
             if !holds {
@@ -168,7 +166,7 @@ impl Records {
         Ok(())
     }
 
-    /// Keeps of `rows` those whose line passes.
+    /// Keeps the rows whose line passes the filter.
     pub fn judge(&self, judge: &dyn Judge, rows: &mut Picked) -> Result<(), BlockError> {
         match self.lines()? {
             Lines::Templates(lines) => lines.judge(judge, rows)?,
@@ -182,7 +180,7 @@ impl Records {
         Ok(())
     }
 
-    /// The filter of the ids in all lines of a batch; a sealed block has one.
+    /// Builds an ID filter from all lines of a batch. A sealed block already stores one.
     pub fn ids(&self) -> Result<Filter, BlockError> {
         let (mut ids, all) = (Ids::default(), Picked::all(self.block.head.rows));
         let (ends, lines) = self.read_lines(&all)?;
@@ -190,15 +188,15 @@ impl Records {
         Ok(ids.into_filter())
     }
 
-    /// Gives `met` the stream of some rows, the end of the minute that they lie in, in nanoseconds since the Unix epoch, and how
-    /// many they are: all rows, by minutes that hold their end and not their start. `false`: it is not known, and nothing given.
+    /// Calls `met` with a stream index, the end of a minute in nanoseconds since the Unix epoch, and the number of rows in that minute. A
+    /// minute includes its end and excludes its start. Returns false, without calling `met`, if the block does not store these counts.
     pub fn minutes(&self, met: &mut dyn FnMut(u32, i64, u32)) -> Result<bool, BlockError> {
         let minutes = self.block.column(Column::Minutes)?;
         let malformed = BlockError::Malformed { part: "minutes" };
         Ok(!minutes.is_empty() && minutes::read(&minutes, &self.runs, met).map(|()| true).ok_or(malformed)?)
     }
 
-    /// Some rows by their streams, in their order.
+    /// Splits the selection into ranges by stream, in row order.
     pub fn by_stream<'a>(&'a self, rows: &'a Picked) -> impl Iterator<Item = (u32, Range<u32>)> + 'a {
         let (mut runs, mut picked) = (self.runs.as_slice(), rows.runs());
         std::iter::from_fn(move || {
@@ -217,7 +215,8 @@ impl Records {
         })
     }
 
-    /// Gives `each` those of `rows` that have a class, in their order, neighbours of one class together.
+    /// Classifies the selected rows by stream and metadata. Calls `each`, in row order, with every range of consecutive rows that share a
+    /// class.
     pub fn sort(
         &self,
         rows: &Picked,
@@ -242,7 +241,7 @@ impl Records {
         Ok(())
     }
 
-    /// Gives `each` the classes of `rows`, and how many rows have each; a class may come several times.
+    /// Calls `each` with a class and a row count for the selected rows. A class may be reported more than once.
     pub fn count(
         &self,
         rows: &Picked,
@@ -268,7 +267,7 @@ impl Records {
         }
     }
 
-    /// Whether a metadata field of some row has a name that `tells`.
+    /// Returns true if `tells` accepts the name of any metadata field in the block.
     pub fn has_field(&self, tells: &dyn Fn(&str) -> bool) -> Result<bool, BlockError> {
         Ok(match self.metadata()? {
             Beside::None => false,
@@ -277,8 +276,8 @@ impl Records {
         })
     }
 
-    /// Sorts the lines of some rows into classes, `each` as for [`Records::sort`]. `false`: lines of a batch have no
-    /// templates, and are better read.
+    /// Classifies the selected rows by their lines, calling `each` as [`Records::sort`] does. Returns false for a batch, which has no
+    /// templates; the caller should read its lines instead.
     pub fn classify_lines(
         &self,
         rows: &Picked,
@@ -290,7 +289,7 @@ impl Records {
         Ok(true)
     }
 
-    /// Decodes some rows.
+    /// Decodes the selected rows.
     pub fn read(&self, rows: &Picked, projection: Projection) -> Result<Rows, BlockError> {
         let mut stream = Vec::with_capacity(rows.len());
         for (of, run) in self.by_stream(rows) {
@@ -306,7 +305,7 @@ impl Records {
         })
     }
 
-    /// Decodes all rows, and gives away what was read for it: a batch is not copied.
+    /// Decodes all rows. For a batch, the decoded columns are moved instead of copied.
     pub fn into_rows(self, projection: Projection) -> Result<Rows, BlockError> {
         let told = self.block.head.raw_bytes;
         let rows = self.take_rows(projection)?;
@@ -326,22 +325,22 @@ impl Records {
             self.lines()?;
             lines = match self.lines.take() {
                 Some(Lines::Whole(ends, text)) => Some((ends, text)),
-                Some(Lines::Templates(_)) | None => unreachable!("a batch holds whole lines"),
+                Some(Lines::Templates(_)) | None => unreachable!("a batch stores whole lines"),
             };
         }
         if projection.metadata {
             self.metadata()?;
             metadata = match self.metadata.take() {
                 Some(Beside::Rows(metadata)) => Some(metadata),
-                Some(Beside::Forms(_) | Beside::None) | None => unreachable!("a batch holds metadata by rows"),
+                Some(Beside::Forms(_) | Beside::None) | None => unreachable!("a batch stores metadata by row"),
             };
         }
         let mut stream = Vec::with_capacity(self.len());
         for (of, run) in &self.runs {
             stream.resize(run.end as usize, *of);
         }
-        let offset = self.offsets.take().expect("read with the rows above");
-        let timestamp = self.times.take().expect("read with the rows above");
+        let offset = self.offsets.take().expect("offsets were decoded above");
+        let timestamp = self.times.take().expect("timestamps were decoded above");
         Ok(Rows { streams: self.streams, stream, offset, timestamp, lines, metadata })
     }
 

@@ -1,36 +1,35 @@
-//! How many rows of each stream have each value of a field, where its distinct values are few: whoever counts by them does not
-//! read which row has which. It does not know what the values are.
+//! Precomputed row counts per stream and value for low-cardinality fields, so that counting by such a field need not read per-row values.
 //!
-//! A run is the rows of a stream. The column has, per form of fields (see [`super::fields`]):
+//! A run is the rows of one stream. For each field schema (see [`super::fields`]), the column holds:
 //!
 //! ```text
-//! varints  per run how many of its rows are of this form; left out where there is one form
-//! varints  per field of 2 to 16 distinct words, in the order of the fields, and per run that has rows of this form: how many of
-//!          these have each word but the last
+//!   varints  per run: the number of its rows with this schema; omitted if there is only one schema
+//!   varints  per field with 2 to 16 dictionary entries, in field order, and per run that has rows with this schema:
+//!            the row count for each dictionary entry except the last
 //! ```
 //!
-//! It is left out where it would take more than a byte for [`ROWS_A_BYTE`] rows: rows are counted then.
+//! The column is omitted if it would take more than one byte per [`ROWS_A_BYTE`] rows. Queries then count the rows.
 
 use std::ops::Range;
 
 use super::column::{ROWS_A_BYTE, Reader, put};
 use super::fields::Form;
 
-/// Distinct values that are counted.
+/// The dictionary sizes for which counts are stored.
 const WORDS: std::ops::RangeInclusive<usize> = 2..=16;
 
-/// The column while fields are written.
+/// Builds the column while the fields are encoded.
 #[derive(Debug, Default)]
 pub(super) struct Encoder {
     bytes: Vec<u8>,
-    /// Bytes that it may take.
+    /// The size limit in bytes.
     most: usize,
-    /// Of the form under way, the ranks of the rows in each run that has some.
+    /// For the current schema, the ranks of its rows in each run that has any.
     ranks: Vec<Range<usize>>,
 }
 
 impl Encoder {
-    /// Starts the column of a block of so many rows.
+    /// Resets the encoder for a block with `rows` rows.
     pub(super) fn begin(&mut self, rows: usize) {
         self.bytes.clear();
         self.most = rows / ROWS_A_BYTE;
@@ -40,7 +39,7 @@ impl Encoder {
         self.bytes.len() > self.most
     }
 
-    /// Goes on with a form, which has these rows. `runs` are the rows of each stream.
+    /// Starts the next schema, which has `rows`. `runs` gives each stream's row count.
     pub(super) fn form(&mut self, rows: &[u32], runs: &[(u32, u32)], is_only: bool) {
         self.ranks.clear();
         if self.is_too_long() {
@@ -60,7 +59,7 @@ impl Encoder {
         }
     }
 
-    /// Counts a field of that form: `of` is the number of each row's value among so many distinct ones.
+    /// Counts one field of the current schema. `of` holds each row's dictionary code, and `words` is the dictionary size.
     pub(super) fn field(&mut self, of: &[u32], words: usize) {
         if self.is_too_long() || !WORDS.contains(&words) {
             return;
@@ -72,27 +71,29 @@ impl Encoder {
         }
     }
 
-    /// The column; nothing where it is left out.
+    /// Returns the column, or nothing if it should be omitted.
     pub(super) fn bytes(&self) -> &[u8] {
         if self.is_too_long() { &[] } else { &self.bytes }
     }
 }
 
-/// The counts of some fields, one of each form.
+/// The value counts of one selected field per schema.
 #[derive(Debug)]
 pub(super) struct Tallies(Vec<Tally>);
 
-/// Those of one form.
+/// The value counts for one schema.
 #[derive(Debug)]
 struct Tally {
-    /// Per run where its counts end.
+    /// For each run, the end of its entries in `counts`.
     ends: Vec<usize>,
     counts: Vec<u32>,
 }
 
 impl Tallies {
-    /// Reads the counts of one field of each form, of which there is at least one; where none is `told`, of all its rows. `None`
-    /// where the column is not one of these runs and forms, and `Some(None)` where it does not count one of the fields.
+    /// Decodes the counts of the field that `told` selects in each schema, or the schema's plain row counts if it selects none. There must
+    /// be at least one schema.
+    ///
+    /// Returns `None` if the column does not match `runs` and `forms`, and `Some(None)` if a selected field has no counts.
     pub(super) fn read(
         bytes: &[u8],
         runs: &[(u32, Range<u32>)],
@@ -112,7 +113,7 @@ impl Tallies {
         is_whole.then(|| all.into_iter().collect::<Option<_>>().map(Self))
     }
 
-    /// How many rows of a run have each value of the field of a form; nothing where none is of the form.
+    /// Returns a run's row count for each value of the schema's selected field. Empty if the run has no rows with that schema.
     pub(super) fn of(&self, form: usize, run: usize) -> &[u32] {
         let Tally { ends, counts } = &self.0[form];
         let start = if run == 0 { 0 } else { ends[run - 1] };
@@ -120,7 +121,7 @@ impl Tallies {
     }
 }
 
-/// The rows of a form in each run, which are taken from those that are left.
+/// Reads a schema's row count for each run and subtracts it from `rest`.
 fn read_rows(reader: &mut Reader<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
     let take = |rest: &mut u32| {
         let rows = u32::try_from(reader.varint()?).ok()?;
@@ -132,7 +133,7 @@ fn read_rows(reader: &mut Reader<'_>, rest: &mut [u32]) -> Option<Vec<u32>> {
 
 impl Tally {
     fn read(reader: &mut Reader<'_>, rows: &[u32], form: &Form, told: Option<usize>) -> Option<Option<Self>> {
-        // Each step through these takes a byte, so that few bytes are read in short time whatever they say.
+        // Skip empty runs. Each iteration then consumes a byte, which bounds the decoding time by the input size.
         let used: Vec<u32> = rows.iter().copied().filter(|rows| *rows > 0).collect();
         let mut found = told.is_none().then(|| (1, used.clone()));
         for (at, shape) in form.shapes.iter().enumerate().take_while(|_| !used.is_empty()) {
@@ -154,7 +155,7 @@ impl Tally {
     }
 }
 
-/// How many rows have each of so many words, for each run of so many rows.
+/// Reads the count for each of `words` dictionary entries, for each run. `runs` holds the row counts.
 fn read_counts(reader: &mut Reader<'_>, runs: &[u32], words: usize) -> Option<Vec<u32>> {
     let mut counts = Vec::with_capacity(runs.len() * words);
     for rows in runs {
@@ -177,7 +178,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_counts_that_fit_the_rows_or_none(
+        fn arbitrary_bytes_are_rejected_or_match_the_row_counts(
             bytes in prop::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..40),
             rows in prop::collection::vec(1_u32..5, 1..4),
             split in any::<prop::sample::Index>(),

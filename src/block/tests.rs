@@ -36,7 +36,7 @@ fn streams() -> impl Strategy<Value = Vec<StreamRecords>> {
     let stream = (labels, prop::collection::vec(record(), 0..12))
         .prop_map(|(labels, records)| StreamRecords { labels, records });
     prop::collection::vec(stream, 1..5)
-        .prop_filter("a batch holds a record", |streams| streams.iter().any(|stream| !stream.records.is_empty()))
+        .prop_filter("a batch has at least one record", |streams| streams.iter().any(|stream| !stream.records.is_empty()))
 }
 
 type Flat = (String, Labels, u64, Record);
@@ -76,7 +76,7 @@ fn read_l1(bytes: Bytes) -> Result<Vec<Flat>, super::BlockError> {
     Ok(read(&L1::open(bytes)?.rows(Projection::ALL)?))
 }
 
-/// The block that a merge makes of this one alone.
+/// Compacts a single block into a new one.
 fn merged(bytes: Bytes) -> Result<Bytes, super::BlockError> {
     let (cut, mut encoder) = (L1::open(bytes)?.cut_rows()?, l1::Encoder::new());
     for (row, stream) in cut.rows().stream_indexes().iter().enumerate() {
@@ -86,12 +86,12 @@ fn merged(bytes: Bytes) -> Result<Bytes, super::BlockError> {
 }
 
 #[test]
-fn a_merge_cuts_lines_again_that_were_cut_by_other_rules() {
+fn compaction_retokenizes_lines_stored_by_an_older_tokenizer() {
     let block_of = |line: &str| {
         let records = vec![Record { timestamp: 1, line: line.into(), metadata: Vec::new() }; 4];
         seal(flat(&[StreamRecords { labels: Labels::new([("a", "b")]), records }], 0)).1
     };
-    // The variable between two pairs of quotes, as d5d95e2 has it.
+    // An older tokenizer treated the text between two quoted strings as a variable.
     let templates = b"\x04\x04\x07\"a\"\x01\"b\"";
     let column = super::frame::Column::Templates as usize - 1;
     let old = super::frame::replace_column(block_of(r#"xa": "bx"#), 1, column, templates);
@@ -105,7 +105,7 @@ fn flipped(bytes: &Bytes, bit: usize) -> Bytes {
     damaged.into()
 }
 
-/// The digest of one record, as `digest.rs` describes it.
+/// A reference implementation of the per-record digest in `digest.rs`.
 fn plain_digest((tenant, labels, offset, record): &Flat) -> u128 {
     let mut stream = Vec::new();
     Stream { tenant: tenant.as_str().into(), labels: labels.clone() }.encode_to(&mut stream);
@@ -120,7 +120,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn a_batch_and_a_sealed_block_have_the_digest_of_their_records(streams in streams()) {
+    fn batch_and_sealed_block_digests_match_the_reference(streams in streams()) {
         let records = flat(&streams, 9);
         let plain = records.iter().map(plain_digest).fold(0, u128::wrapping_add);
         let batch = L0::open(l0::Encoder::new().encode("acme", &streams)).unwrap();
@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn a_batch_decodes_to_what_was_sent_in_its_order(streams in streams()) {
+    fn batch_round_trips_in_order(streams in streams()) {
         let bytes = l0::Encoder::new().encode("acme", &streams);
         let batch = L0::open(bytes.clone()).unwrap();
         let expected = flat(&streams, 9);
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn a_sealed_block_decodes_to_its_records_sorted(streams in streams()) {
+    fn sealed_block_round_trips_in_sorted_order(streams in streams()) {
         let (sorted, bytes) = seal(flat(&streams, 3));
         let block = L1::open(bytes.clone()).unwrap();
         prop_assert_eq!(block.summary().rows, sorted.len() as u64);
@@ -152,24 +152,24 @@ proptest! {
     }
 
     #[test]
-    fn lines_that_are_not_rebuilt_give_the_same_block(streams in streams()) {
+    fn compacting_a_single_block_yields_identical_bytes(streams in streams()) {
         let (_, block) = seal(flat(&streams, 3));
         prop_assert_eq!(merged(block.clone()).unwrap(), block);
     }
 
     #[test]
-    fn a_flipped_bit_is_never_served(streams in streams(), bits in prop::collection::vec(any::<usize>(), 64)) {
+    fn flipped_bit_never_yields_wrong_records(streams in streams(), bits in prop::collection::vec(any::<usize>(), 64)) {
         let batch = l0::Encoder::new().encode("acme", &streams);
         let (sorted, block) = seal(flat(&streams, 3));
         for bit in bits {
             prop_assert!(read_l0(flipped(&batch, bit)).is_err());
-            // The filter of ids is verified by who asks it.
+            // A flip in the ID filter goes unnoticed here, because the filter is only verified when queried.
             prop_assert!(read_l1(flipped(&block, bit)).map_or(true, |read| read == sorted));
         }
     }
 
     #[test]
-    fn a_block_cut_anywhere_is_an_error(streams in streams(), at in any::<prop::sample::Index>()) {
+    fn truncated_or_extended_batch_is_rejected(streams in streams(), at in any::<prop::sample::Index>()) {
         let batch = l0::Encoder::new().encode("acme", &streams);
         prop_assert!(read_l0(batch.slice(..at.index(batch.len()))).is_err());
         let mut longer = batch.to_vec();
@@ -184,7 +184,7 @@ proptest! {
     }
 
     #[test]
-    fn columns_that_are_wrong_under_right_checksums_are_an_error_or_rows(
+    fn invalid_columns_with_valid_checksums_do_not_panic(
         streams in streams(),
         column in 0_usize..super::frame::COLUMNS,
         content in prop::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..60),
@@ -192,7 +192,7 @@ proptest! {
     ) {
         let streams: Vec<StreamRecords> = (0..=alike).flat_map(|_| streams.clone()).collect();
         let (sorted, block) = seal(flat(&streams, 3));
-        // No panic is the property: a writer's fault can be any content.
+        // A buggy writer could produce any content, so only check that nothing panics.
         let block = super::frame::replace_column(block, 1, column, &content);
         let _ = (read_l1(block.clone()), merged(block.clone()));
         if let Ok(records) = L1::open(block).and_then(|block| block.records()) {
@@ -209,7 +209,7 @@ proptest! {
 }
 
 #[test]
-fn lines_beyond_one_frame_round_trip() {
+fn lines_larger_than_one_frame_round_trip() {
     let records = (0..40_u32).map(|at| Record {
         timestamp: i64::from(at),
         line: format!("{at} é").repeat(20_000).into(),
@@ -229,14 +229,14 @@ fn small_batch() -> Bytes {
 }
 
 #[test]
-fn a_newer_version_asks_for_an_upgrade() {
+fn newer_format_version_is_a_fatal_error() {
     let error = L0::open(super::frame::with_head(small_batch(), 4, &[4])).unwrap_err();
     assert_eq!(error, super::BlockError::Version { found: 4, known: 3 });
     assert_eq!(error.class(), crate::class::Class::Fatal);
 }
 
 #[test]
-fn a_block_that_tells_of_more_bytes_than_its_records_can_have_is_refused() {
+fn header_with_an_excessive_raw_size_is_rejected() {
     let most = crate::limits::BATCH_RAW_BYTES_MAX as u64;
     let told = |raw: u64| L0::open(super::frame::with_head(small_batch(), 48, &raw.to_le_bytes()));
     assert_eq!(told(most).unwrap().summary(0).raw_bytes, most);
@@ -245,7 +245,7 @@ fn a_block_that_tells_of_more_bytes_than_its_records_can_have_is_refused() {
     assert_eq!(read_l0(super::frame::with_head(small_batch(), 48, &2_u64.to_le_bytes())).unwrap_err(), malformed);
 }
 
-/// The column of one variable whose value, of a MiB, is the same in all rows.
+/// Returns an encodings column for one variable with a constant 1 MiB value.
 fn shape_of_a_mib() -> Vec<u8> {
     let mut shapes = vec![0];
     super::column::put(&mut shapes, 1 << 20);
@@ -253,10 +253,9 @@ fn shape_of_a_mib() -> Vec<u8> {
     shapes
 }
 
-/// Input 58904 of the fuzzer of blocks: a field of a MiB in a block that told of 138 bytes was read, and the block that it was
-/// written to could not be.
+/// Found by fuzzing: a block that declared 138 bytes decoded to a 1 MiB field, and re-encoding it produced an unreadable block.
 #[test]
-fn a_block_whose_records_are_longer_than_it_tells_is_refused() {
+fn records_larger_than_the_declared_size_are_rejected() {
     let record = |at| Record { timestamp: at, line: "x".into(), metadata: vec![("app".into(), "b c".into())] };
     let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: (0..3).map(record).collect() }];
     let (_, block) = seal(flat(&streams, 3));
@@ -265,7 +264,7 @@ fn a_block_whose_records_are_longer_than_it_tells_is_refused() {
 }
 
 #[test]
-fn columns_that_stand_for_more_than_a_block_may_hold_are_refused() {
+fn columns_that_expand_beyond_the_block_limit_are_rejected() {
     let record = |at| Record { timestamp: at, line: "took \"7 s\"".into(), metadata: Vec::new() };
     let streams = [StreamRecords { labels: Labels::new([("a", "b")]), records: (0..1_000).map(record).collect() }];
     let (_, block) = seal(flat(&streams, 3));
@@ -278,14 +277,14 @@ fn columns_that_stand_for_more_than_a_block_may_hold_are_refused() {
 }
 
 #[test]
-fn a_batch_has_no_lines_of_the_other_kind() {
+fn sealed_block_cannot_be_opened_as_a_batch() {
     let error = L0::open(super::frame::with_head(small_batch(), 5, &[1])).unwrap_err();
     assert_eq!(error, super::BlockError::NotABlock { kind: 0 });
 }
 
 proptest! {
     #[test]
-    fn a_text_is_found_in_the_lines_that_hold_it_and_in_no_others(
+    fn substring_search_finds_exactly_the_matching_lines(
         kinds in prop::collection::vec("[ab1 .\"/é\u{1}]{0,12}", 1..4),
         chosen in prop::collection::vec((0_usize..4, "[0-9]{1,3}", "[ab12]{1,2}"), 1..160),
         wanted in prop_oneof![
@@ -321,8 +320,8 @@ proptest! {
 
 type Told = (Labels, Vec<(String, String)>);
 
-/// Gives every stream and every combination of fields whose names begin with a text a class of its own, but leaves out rows where
-/// one of these fields has the value `left out`.
+/// Gives its own class to each combination of stream and fields whose names start with `begin`. Skips rows in which such a field equals
+/// `LEFT_OUT`.
 struct Kinds<'a> {
     streams: &'a [Stream],
     begin: &'static str,
@@ -353,7 +352,7 @@ impl super::Sorter for Kinds<'_> {
     }
 }
 
-/// Holds the classes of rows, one by one and counted, to a plain look at each record.
+/// Checks row classes and class counts against a naive scan of the records.
 fn check_classes(records: &super::records::Records, flat: &[Flat], begin: &'static str) {
     let all = Picked::all(flat.len() as u32);
     let told = |record: &Record| -> Vec<(String, String)> {
@@ -378,7 +377,7 @@ fn check_classes(records: &super::records::Records, flat: &[Flat], begin: &'stat
     assert_eq!(counted(records, begin), expected);
 }
 
-/// How many records there are of each class.
+/// Counts the records in each class.
 fn counted(records: &super::records::Records, begin: &'static str) -> std::collections::BTreeMap<Told, usize> {
     let (mut kinds, mut counts) = (Kinds::new(records.streams(), begin), Vec::new());
     let all = Picked::all(records.len() as u32);
@@ -391,7 +390,7 @@ fn counted(records: &super::records::Records, begin: &'static str) -> std::colle
 }
 
 #[test]
-fn few_values_are_counted_without_reading_which_row_has_which() {
+fn low_cardinality_fields_are_counted_without_per_row_columns() {
     let record = |at: i64| {
         let level = ("level".into(), ["info", "error"][(at * at % 3) as usize].into());
         Record { timestamp: at, line: "x".into(), metadata: if at % 5 == 0 { Vec::new() } else { vec![level] } }
@@ -407,9 +406,9 @@ fn few_values_are_counted_without_reading_which_row_has_which() {
 
 proptest! {
     #[test]
-    fn rows_are_told_apart_by_stream_and_by_the_fields_that_tell(streams in streams(), alike in 0_usize..40, few in 1_usize..5) {
+    fn rows_are_classified_by_stream_and_relevant_fields(streams in streams(), alike in 0_usize..40, few in 1_usize..5) {
         let mut streams: Vec<StreamRecords> = (0..=alike).flat_map(|_| streams.clone()).collect();
-        // Few fields with few values, so that many rows share them.
+        // Use few fields and values, so that many rows share them.
         for (at, record) in streams.iter_mut().flat_map(|stream| &mut stream.records).enumerate() {
             record.metadata.truncate(1);
             for (name, value) in &mut record.metadata {

@@ -1,5 +1,5 @@
-//! Gathers the lines that differ in words with a digit alone: mostly those of one template, of which no line is rebuilt. What is
-//! quoted is text with templates of its own, by which lines are told apart as well. It does not know what they are gathered for.
+//! Groups lines that differ only in words that contain a digit. A group is usually the lines of one template, and these are not
+//! reconstructed. Quoted strings have their own templates, which also separate groups.
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
@@ -15,48 +15,48 @@ use super::cut::{Cutter, QUOTED, WORD};
 use super::read::Text;
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
-/// Takes lines by what they have in common.
+/// Receives groups of similar lines.
 pub trait Gatherer {
-    /// Takes lines that are alike; every line is in one call.
+    /// Called once per group. Every line belongs to exactly one group.
     fn take(&mut self, alike: &Alike<'_, '_>) -> Result<(), BlockError>;
 }
 
-/// Lines that differ in words with a digit alone.
+/// A group of lines that differ only in words that contain a digit.
 pub struct Alike<'a, 't> {
     gathered: &'a Gathered<'t>,
     rows: &'a [u32],
     common: &'a Common,
 }
 
-/// What stands for words that may differ.
+/// The placeholder for a variable word in a pattern.
 const ANY_WORD: u8 = b'0';
 
-/// What some lines have in common.
+/// The pattern that the lines of a group share.
 #[derive(Default)]
 struct Common {
-    /// A line with a digit for each word that may differ.
+    /// The line, with each variable word replaced by `ANY_WORD`.
     line: Vec<u8>,
     words: Vec<Word>,
 }
 
-/// A word that may differ from line to line.
+/// A variable word in a pattern.
 struct Word {
-    /// Where it is in the line.
+    /// Its byte position in the pattern.
     at: usize,
-    /// The quoted variable that it lies in, where it lies in one.
+    /// The quoted variable that contains it, if any.
     quoted: Option<u32>,
-    /// The variable that it is, in the line or in what is quoted; of one without a template, counted from its beginning.
+    /// Its variable number in the line or quoted string. For text without a stored template, counted from the start of that text.
     variable: u32,
 }
 
-/// What a line or a text is like.
+/// The grouping key of a line or quoted string.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Like {
-    /// Others with this template.
+    /// It has this stored template.
     Template(usize),
-    /// Others without a template that would have the same.
+    /// It was stored verbatim, and tokenizing it yields this ad hoc template.
     Untold(u32),
-    /// None but itself.
+    /// It forms a group of its own.
     Itself,
 }
 
@@ -65,18 +65,18 @@ fn malformed() -> BlockError {
 }
 
 impl Alike<'_, '_> {
-    /// Their rows, ascending.
+    /// Returns the group's row numbers in ascending order.
     pub fn rows(&self) -> &[u32] {
         self.rows
     }
 
-    /// What they have in common: a line with a digit in place of each word that may differ.
+    /// Returns the shared pattern: the line with each variable word replaced by a digit.
     pub fn line(&self) -> Result<&str, BlockError> {
         std::str::from_utf8(&self.common.line).map_err(|_| malformed())
     }
 
-    /// What stands at a place of the line in each of some rows; `None` where these differ. No word that may differ lies across an end
-    /// of the place.
+    /// Returns the text that all `rows` have at the range `place` of the pattern, or `None` if it differs between them. The range must not
+    /// split a variable word.
     pub fn same(&self, place: Range<usize>, rows: &[u32]) -> Result<Option<Cow<'_, str>>, BlockError> {
         let Common { line, words } = self.common;
         let (mut out, mut from, mut value) = (Vec::new(), place.start, Vec::new());
@@ -108,7 +108,7 @@ impl Alike<'_, '_> {
     }
 }
 
-/// Lines or texts, with the values that were read so far: many groups ask for the same.
+/// A reader of lines or quoted strings that caches opened variables, which many groups share.
 struct Open<'a> {
     text: &'a Text,
     kinds: &'a Kinds,
@@ -116,11 +116,11 @@ struct Open<'a> {
     untold: OnceCell<Untold>,
 }
 
-/// Lines or texts without a template.
+/// The result of tokenizing the lines or strings that were stored verbatim.
 struct Untold {
-    /// Which would have the same; `None`: what is quoted in one may differ in more than words.
+    /// Each line's ad hoc template number. `None` if it has a quoted variable, which may differ in more than words.
     like: Vec<Option<u32>>,
-    /// The words with a digit of each, and where those of each end.
+    /// The spans of the variable words of all lines. `ends` delimits each line's spans.
     spans: Vec<Range<usize>>,
     ends: Vec<usize>,
 }
@@ -146,12 +146,12 @@ impl<'a> Open<'a> {
         })
     }
 
-    /// Whether a template has quoted variables.
+    /// Returns true if a template has quoted variables.
     fn quotes(&self, template: usize) -> bool {
         memchr::memchr(QUOTED, self.text.template(&self.text.templates[template])).is_some()
     }
 
-    /// One without a template, and its words with a digit.
+    /// Returns a verbatim line and the spans of its variable words.
     fn untold(&self, row: usize) -> Result<(&[u8], &[Range<usize>]), BlockError> {
         let at = self.kinds.rank(row);
         let untold = once(&self.untold, || self.cut_untold())?;
@@ -183,8 +183,8 @@ impl<'a> Open<'a> {
         Ok(untold)
     }
 
-    /// Appends what a row has in common with those like it. `differs` writes the variables that are not the same in all rows of its
-    /// template: it is told which they are, and whether they are quoted.
+    /// Appends the pattern of a row's group to `line`. For each variable that is not constant, calls `differs` with its number and whether
+    /// it is quoted.
     fn write(
         &self,
         row: usize,
@@ -212,7 +212,7 @@ impl<'a> Open<'a> {
             } else {
                 differs(variable, template[at] == QUOTED, line)?;
             }
-            // What is stored of a line says little of how long it is.
+            // Limit the decoded size, which can be far larger than the encoded size.
             if line.len() > BLOCK_INFLATED_BYTES_MAX {
                 return Err(malformed());
             }
@@ -222,7 +222,7 @@ impl<'a> Open<'a> {
         Ok(())
     }
 
-    /// Appends a word of a row that may differ from those of the rows like it.
+    /// Appends the value of a variable in a row.
     fn write_word(&self, row: usize, variable: u32, out: &mut Vec<u8>) -> Result<(), BlockError> {
         if self.kinds.of(row) > 0 {
             return self.values(variable)?.write(self.kinds.rank(row), out);
@@ -234,27 +234,27 @@ impl<'a> Open<'a> {
     }
 }
 
-/// The rows that were gathered so far.
+/// Assigns rows to groups.
 struct Gathered<'a> {
     lines: Open<'a>,
-    /// The texts that are quoted in them.
+    /// The quoted strings in the lines.
     texts: Option<Open<'a>>,
-    /// Per template, once a row has it, its quoted variables that differ.
+    /// For each template, its non-constant quoted variables. Computed on first use.
     quoted: Vec<Option<Vec<u32>>>,
-    /// The groups of those without any.
+    /// The group of each template that has no such variables.
     plain: Vec<Option<u32>>,
-    /// The groups of the others, by what tells them apart.
+    /// Interns the group keys of all other rows.
     known: Numbering,
-    /// One after the other, and before them where the first begins.
+    /// The concatenated keys and their boundaries, starting with 0.
     keys: (Vec<u8>, Vec<usize>),
     by_key: Vec<u32>,
-    /// Each row with its group, and how many rows each group has.
+    /// Pairs of row and group. `counts` holds each group's size.
     rows: Vec<(u32, u32)>,
     counts: Vec<usize>,
 }
 
 impl Text {
-    /// Gives the gatherer some rows, all that are alike at once.
+    /// Groups `rows` and passes each group to `gatherer`.
     pub(super) fn gather(
         &self,
         rows: impl Iterator<Item = Range<u32>>,
@@ -326,7 +326,7 @@ impl<'a> Gathered<'a> {
         Ok(())
     }
 
-    /// The group with a key; the next where there is none yet.
+    /// Returns the group with this key, or the next unused group number if the key is new.
     fn group_of(&mut self, key: &[u8]) -> u32 {
         let (keys, ends) = &mut self.keys;
         let is = |number: u32| keys[ends[number as usize]..ends[number as usize + 1]] == *key;
@@ -339,7 +339,7 @@ impl<'a> Gathered<'a> {
         self.by_key[number as usize]
     }
 
-    /// The rows of each group, one group after the other, and where each ends.
+    /// Returns the rows ordered by group, and the end index of each group.
     fn groups(&self) -> (Vec<u32>, Vec<usize>) {
         let mut ends: Vec<usize> =
             self.counts.iter().scan(0, |end, count| Some(std::mem::replace(end, *end + count))).collect();
@@ -352,7 +352,7 @@ impl<'a> Gathered<'a> {
         (rows, ends)
     }
 
-    /// The quoted variables of a template that are not the same in all its lines.
+    /// Returns the non-constant quoted variables of a template.
     fn quoted_of(&self, template: usize) -> Result<Vec<u32>, BlockError> {
         let (text, template) = (self.lines.text, &self.lines.text.templates[template]);
         let (shapes, variables) = (text.shapes()?, text.template(template).iter().filter(|byte| **byte <= QUOTED));
@@ -360,12 +360,12 @@ impl<'a> Gathered<'a> {
         Ok((template.first..).zip(variables).filter(differs).map(|(variable, _)| variable).collect())
     }
 
-    /// Appends what tells the quoted text of a row from those that are not like it.
+    /// Appends the part of the group key that comes from one quoted variable.
     fn tell(&self, variable: u32, row: usize, key: &mut Vec<u8>) -> Result<(), BlockError> {
         match self.text_of(variable, row)? {
             Some((_, number, Like::Itself)) => put(key, b'i', number),
             Some((_, _, Like::Untold(number))) => put(key, b'u', number as usize),
-            // What is quoted again may differ in more than words.
+            // A nested quoted string may differ in more than words.
             Some((texts, number, Like::Template(template))) if texts.quotes(template) => put(key, b'i', number),
             Some((_, _, Like::Template(template))) => put(key, b't', template),
             None => {
@@ -377,7 +377,7 @@ impl<'a> Gathered<'a> {
         Ok(())
     }
 
-    /// The number of the text that a quoted variable of a row is, and what it is like; `None` where it is stored as something else.
+    /// Returns the string number and grouping key of a row's quoted variable, or `None` if it is not stored as a string.
     fn text_of(&self, variable: u32, row: usize) -> Result<Option<(&Open<'a>, usize, Like)>, BlockError> {
         let number = self.lines.values(variable)?.text(self.lines.kinds.rank(row));
         let Some((texts, number)) = self.texts.as_ref().zip(number) else { return Ok(None) };
@@ -387,7 +387,7 @@ impl<'a> Gathered<'a> {
         Ok(Some((texts, number, texts.like(number)?)))
     }
 
-    /// Writes what the line of a row has in common with those like it.
+    /// Builds the pattern of the group that `row` belongs to.
     fn write_common(&self, row: usize, Common { line, words }: &mut Common) -> Result<(), BlockError> {
         line.clear();
         words.clear();
@@ -411,14 +411,14 @@ impl<'a> Gathered<'a> {
         })
     }
 
-    /// Whether a word is known to differ in some rows that are alike without being read: these are all rows of their template, and it is
-    /// not stored as the same in these.
+    /// Returns true if a word is known to vary across `rows` without reading it: the rows cover their whole template, and the variable is
+    /// not stored as a constant.
     fn differs(&self, word: &Word, rows: &[u32]) -> bool {
         let template = self.lines.kinds.of(rows[0] as usize).checked_sub(1).filter(|_| word.quoted.is_none());
         template.is_some_and(|template| self.lines.text.templates[template].rows as usize == rows.len())
     }
 
-    /// Appends a word of the line of a row.
+    /// Appends a row's value for a variable word.
     fn write_word(&self, word: &Word, row: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Some(quoted) = word.quoted else { return self.lines.write_word(row, word.variable, out) };
         let (texts, number, _) = self.text_of(quoted, row)?.ok_or_else(malformed)?;
@@ -426,7 +426,7 @@ impl<'a> Gathered<'a> {
     }
 }
 
-/// Appends a part of a key.
+/// Appends a tag and a number to a group key.
 fn put(key: &mut Vec<u8>, what: u8, number: usize) {
     key.push(what);
     key.extend_from_slice(&(number as u64).to_le_bytes());

@@ -1,10 +1,10 @@
-//! Cuts a line into what is constant and what varies. It does not know what other lines look like.
+//! Splits a line into a template and variables.
 //!
-//! A *word* is a longest run of letters and digits; bytes from 0x80 on count as letters. A word that holds a digit is a
-//! variable. So is what stands within a pair of double quotes where it holds a blank or a slash: a path, an agent, a message. In
-//! a template a variable is one byte, [`WORD`] or [`QUOTED`].
+//! A *word* is a maximal run of letters and digits, where bytes from 0x80 up count as letters. A word that contains a digit is a variable.
+//! So is a double-quoted string that contains a space or a slash, such as a path, user agent or message. In a template, each variable is
+//! replaced by one byte, [`WORD`] or [`QUOTED`].
 //!
-//! Readers must not rely on which quotes make a pair: in stored blocks a closing quote may also open a variable.
+//! Readers must not assume how quotes are paired: in stored blocks, a closing quote may also open a variable.
 
 use std::ops::Range;
 
@@ -12,29 +12,29 @@ use super::super::masks::{WINDOW, is, letters, mask, within};
 use super::super::values::overwrite;
 use crate::limits::TEMPLATE_VARIABLES_MAX;
 
-/// Stands for a word with a digit.
+/// The placeholder for a word that contains a digit.
 pub(super) const WORD: u8 = 0;
-/// Stands for what is between two double quotes.
+/// The placeholder for the contents of a double-quoted string.
 pub(super) const QUOTED: u8 = 1;
 
-/// How many variables a template has.
+/// Counts the variables in a template.
 pub(super) fn variables(template: &[u8]) -> usize {
-    // Sums that fit a byte are made 16 at a time.
+    // Summing in a byte lets the compiler vectorize 16 lanes at a time.
     let count = |part: &[u8]| part.iter().map(|byte| u8::from(*byte <= QUOTED)).sum::<u8>();
     template.chunks(128).map(|part| usize::from(count(part))).sum()
 }
 
-/// Whether a byte is part of a word.
+/// Returns true if the byte can be part of a word.
 pub(super) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || !byte.is_ascii()
 }
 
 #[inline]
 fn window(padded: &[u8], at: usize) -> &[u8; WINDOW] {
-    padded[at..].first_chunk().expect("a window of blanks follows the line")
+    padded[at..].first_chunk().expect("the line is padded with a window of spaces")
 }
 
-/// Where the quotes end that are open at `at`, and whether what is between them varies.
+/// Finds the closing quote of the string whose contents start at `at`. Also returns whether the string is a variable.
 #[inline]
 fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
     let mut varies = false;
@@ -52,15 +52,15 @@ fn quoted_end(padded: &[u8], mut at: usize) -> (usize, bool) {
     (at, false)
 }
 
-/// Gives `met` the variables that begin in the window at `at`, where no word is under way. Answers where to go on; `None` where a byte
-/// would be taken for a variable. Quotes before `paired` open nothing.
+/// Calls `met` for each variable that starts in the window at `at`, which must not be inside a word. Quotes before `paired` are already
+/// matched. Returns the position to continue from, or `None` if the line contains a placeholder byte.
 #[inline(always)]
 fn cut_window(padded: &[u8], at: usize, paired: &mut usize, mut met: impl FnMut(u8, Range<usize>)) -> Option<usize> {
     let window = window(padded, at);
     let digits = mask(window, |bytes| within(bytes, b'0', b'9'));
     let letters = mask(window, |bytes| letters(bytes) | within(bytes, 0x80, 0xff));
     let (words, mut stops) = (digits | letters, mask(window, |bytes| is(bytes, b'"') | within(bytes, WORD, QUOTED)));
-    // A digit that is added to its word carries into the bit behind the word.
+    // Adding the digit mask to the word mask carries into the bit just after each word that has a digit.
     let mut ends = words.wrapping_add(digits) & !words;
     let (mut next, mut quoted) = (at + WINDOW - words.leading_ones() as usize, None);
     while stops != 0 && quoted.is_none() {
@@ -78,7 +78,7 @@ fn cut_window(padded: &[u8], at: usize, paired: &mut usize, mut met: impl FnMut(
         }
         stops &= stops - 1;
     }
-    // The same from the other side finds where these words begin.
+    // The same addition on the reversed masks finds the starts of those words.
     let before = (words.reverse_bits().wrapping_add(digits.reverse_bits())).reverse_bits();
     let mut starts = (before & !words) << 1 | u64::from(digits.trailing_zeros() < words.trailing_ones());
     while ends != 0 {
@@ -97,24 +97,24 @@ fn cut_window(padded: &[u8], at: usize, paired: &mut usize, mut met: impl FnMut(
     Some(next)
 }
 
-/// Cuts lines; keeps its buffers between them.
+/// Splits lines into templates and variables, reusing its buffers.
 #[derive(Debug, Default)]
 pub(super) struct Cutter {
-    /// The line and a window of blanks, so that bytes can be read many at once up to its end.
+    /// The line followed by a window of spaces, so that SIMD loads can read past its end.
     padded: Vec<u8>,
     template: Vec<u8>,
 }
 
 impl Cutter {
-    /// The template of a line. `met` gets the padded line and the place of each variable. `None` where the line cannot have a
-    /// template; what `met` got is then to be dropped.
+    /// Returns the line's template, calling `met` with the padded line and the span of each variable. Returns `None` if the line cannot
+    /// have a template; the caller must then discard the reported spans.
     #[inline]
     pub(super) fn cut(&mut self, line: &[u8], mut met: impl FnMut(&[u8], Range<usize>)) -> Option<&[u8]> {
         let Self { padded, template } = self;
         padded.clear();
         padded.extend_from_slice(line);
         padded.extend_from_slice(&[b' '; WINDOW]);
-        // A template is no longer than its line.
+        // A template is never longer than its line.
         template.resize(template.len().max(padded.len()), 0);
         let mut free = template.as_mut_slice();
         let (padded, mut at, mut constant, mut variables, mut paired) = (padded.as_slice(), 0, 0, 0, 0);
@@ -155,7 +155,7 @@ mod tests {
         Some((Cutter::default().cut(line, |_, span| spans.push(span))?.to_vec(), spans))
     }
 
-    /// The rules, byte by byte. Searches of stored blocks rely on them.
+    /// A scalar reference implementation. Searches of stored blocks depend on these rules.
     fn cut_plainly(line: &[u8]) -> Cut {
         let quoted_end = |mut at: usize| {
             let mut varies = false;
@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn vectors_cut_as_the_rules_do_wherever_a_window_ends(
+        fn simd_tokenizer_matches_the_reference_at_every_window_alignment(
             line in r#"(["\\ /]|"|[ -~]{1,9}|[azAZé]{0,70}[09]?|[@`\[{:]|(1,){0,60}|" \x01"){0,24}"#,
         ) {
             for line in (0..line.len().min(WINDOW)).map(|from| &line.as_bytes()[from..]) {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn words_with_digits_and_quoted_texts_vary() {
+    fn words_with_digits_and_quoted_strings_are_variables() {
         for (line, text, variables) in [
             ("", "", vec![]),
             ("took 17ms, rc=0x1f", "took #, rc=#", vec!["17ms", "0x1f"]),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_with_the_bytes_that_stand_for_variables_has_no_template() {
+    fn line_with_placeholder_bytes_has_no_template() {
         assert_eq!(cut(b"a\0b"), None);
         assert_eq!(cut(b"a\x01b"), None);
     }

@@ -1,6 +1,6 @@
-//! Finds the lines that hold one of some texts, or pass a judge, most of them without rebuilding one. Templates are searched all at
-//! once for what is constant, and the values of variables all at once for the texts as they are: only where something is found
-//! there, it is asked which template or variable that is. It does not know regular expressions.
+//! Finds the lines that contain a search string or pass a filter, mostly without reconstructing them.
+//!
+//! The templates are searched in one pass, and so are the variable values. Only a hit is then mapped back to its template or variable.
 
 use std::ops::Range;
 
@@ -16,44 +16,44 @@ use super::sought::Sought;
 use super::wanted::{Fit, Words};
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
-/// Of so few rows the lines are rebuilt rather than all of the block searched.
+/// For at most this many rows, reconstructing the lines is cheaper than searching the whole block.
 const FEW_ROWS: usize = 32;
 
-/// Says which lines pass, by themselves or all lines of a template at once.
+/// A line filter that can be evaluated on one line or on a whole template.
 pub trait Judge {
-    /// Texts that alone decide: every line passes that holds one of them, or every line that holds none. Nothing else is asked then
-    /// of many lines.
+    /// Returns search strings that fully determine the result, if there are any. With `true`, a line passes if it contains any of them;
+    /// with `false`, if it contains none. The other methods are then not used for large selections.
     fn texts(&self) -> Option<(&Sought, bool)>;
 
-    /// A text that every passing line holds, and that what makes it pass holds as well.
+    /// Returns a literal that every match contains, and therefore every passing line.
     fn text(&self) -> Option<&Finder<'_>>;
 
-    /// How many bytes on each side of the text have a say in whether it makes a line pass, where that is bounded.
+    /// Returns how many bytes on each side of the literal can affect a match, if that is bounded.
     fn reach(&self) -> Option<usize>;
 
-    /// Whether a line passes.
+    /// Returns true if the line passes.
     fn line(&self, line: &[u8]) -> bool;
 
-    /// Whether every line passes that has these bytes, or none does, where byte 0 stands for any letters and digits with a
-    /// digit among them, and byte 1 for any bytes without a quote that ends them; `None` where it depends on what they are.
+    /// Returns `Some(true)` if every line with this template passes, `Some(false)` if none does, and `None` if it depends on the variables.
+    /// In `text`, byte 0 represents any word that contains a digit, and byte 1 any bytes without a closing quote.
     fn template(&self, text: &[u8]) -> Option<bool>;
 }
 
-/// What is known of the lines of one template, or of those without one.
+/// The search result for the lines of one template, or for the lines without a template.
 #[derive(Clone, Debug, Default)]
 struct Held {
     how: How,
-    /// Per row whether what stands in a variable makes its line one; empty where none does.
+    /// For each row, whether its variables match. Empty if none do.
     rows: Vec<Hit>,
 }
 
-/// Which of the lines hold a text, or pass.
+/// Which lines of a template match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum How {
-    /// Those whose row is marked; of rows that are marked as possible ones the rebuilt line tells.
+    /// Only the rows marked in `rows`. Those marked as possible matches must be reconstructed and checked.
     #[default]
     Marked,
-    /// Of any only the rebuilt line can tell.
+    /// Any line may match, so each must be reconstructed and checked.
     Perhaps,
     All,
 }
@@ -63,7 +63,7 @@ impl Held {
         self.how == How::Marked && self.rows.is_empty()
     }
 
-    /// Marks some of its `count` rows.
+    /// Records hits, given by rank. `count` is the number of rows in the template.
     fn mark(&mut self, count: usize, hits: impl IntoIterator<Item = (usize, Hit)>) {
         for (rank, hit) in hits {
             self.rows.resize(count, Hit::No);
@@ -72,9 +72,9 @@ impl Held {
     }
 }
 
-/// Where texts end first.
+/// A substring searcher.
 pub(in super::super) trait Find {
-    /// The place of what ends first in a text.
+    /// Returns the range of the match that ends first.
     fn first(&self, text: &[u8]) -> Option<Range<usize>>;
 }
 
@@ -92,9 +92,10 @@ impl Find for Sought {
     }
 }
 
-/// Marks the pieces of a text, of which the first begins where the text does and each other where the one before it ends, that
-/// hold what is looked for, which is not empty. A hit across the end of a piece is none, and nothing ends before it in the rest
-/// of that piece.
+/// Calls `mark` with the index of each piece that contains a match. `text` is a concatenation of pieces that end at `ends`, and the search
+/// strings must not be empty.
+///
+/// A match that crosses the end of a piece is ignored. The rest of that piece can be skipped, because no other match ends earlier.
 pub(in super::super) fn mark_pieces(sought: &impl Find, text: &[u8], ends: &[u32], mut mark: impl FnMut(usize)) {
     let Some(last) = ends.last() else { return };
     let text = &text[..*last as usize];
@@ -110,7 +111,7 @@ pub(in super::super) fn mark_pieces(sought: &impl Find, text: &[u8], ends: &[u32
 }
 
 impl Text {
-    /// Keeps of `rows` those whose line holds a text, which is not empty, or those whose line does not.
+    /// Keeps the rows whose line contains the non-empty `text`, or, if `holds` is false, those whose line does not.
     pub(in super::super) fn retain(&self, text: &Finder<'_>, holds: bool, rows: &mut Picked) -> Result<(), BlockError> {
         match Sought::new(vec![text.needle().to_vec()]) {
             Some(sought) => self.retain_any(&sought, holds, rows),
@@ -118,7 +119,7 @@ impl Text {
         }
     }
 
-    /// The same of lines that hold one of some texts.
+    /// Like `retain`, for lines that contain any of several strings.
     pub(in super::super) fn retain_any(
         &self,
         sought: &Sought,
@@ -129,7 +130,7 @@ impl Text {
         self.keep(rows, &held, holds, |line| sought.is_in(line))
     }
 
-    /// Keeps of `rows` those whose line passes.
+    /// Keeps the rows whose line passes the filter.
     pub(in super::super) fn judge(&self, judge: &dyn Judge, rows: &mut Picked) -> Result<(), BlockError> {
         if let Some((sought, holds)) = judge.texts() {
             return self.retain_any(sought, holds, rows);
@@ -149,7 +150,7 @@ impl Text {
         self.keep(rows, &held, true, |line| judge.line(line))
     }
 
-    /// The same of lines that pass, where what was known is which hold the text of a judge.
+    /// Refines the matches for a filter's literal by evaluating the filter on each template.
     fn judged(&self, judge: &dyn Judge, mut held: Vec<Held>) -> Vec<Held> {
         for (template, held) in self.templates.iter().zip(&mut held[1..]).filter(|(_, held)| held.how != How::Marked) {
             held.how = match judge.template(self.template(template)) {
@@ -165,14 +166,14 @@ impl Text {
         held
     }
 
-    /// Nothing is known of the lines of some rows. Templates that none of them has are left out.
+    /// Returns a result in which every selected line must be checked. Templates without selected rows have no matches.
     fn unknown(&self, rows: &Picked) -> Result<Vec<Held>, BlockError> {
         let held = |is_asked| Held { how: if is_asked { How::Perhaps } else { How::Marked }, ..Held::default() };
         Ok(self.kinds_among(rows)?.into_iter().map(held).collect())
     }
 
-    /// Whether nothing that varies is in reach of the text of a judge where a template holds it: what is constant there does not
-    /// make a line pass then, if it does not make all pass.
+    /// Returns true if no variable is within reach of any occurrence of the filter's literal in the template. Such an occurrence makes
+    /// either all lines pass or none.
     fn is_apart(&self, template: &Template, judge: &dyn Judge) -> bool {
         let (Some(text), Some(reach)) = (judge.text(), judge.reach()) else { return false };
         let bytes = self.template(template);
@@ -183,11 +184,11 @@ impl Text {
         text.find_iter(bytes).all(is_apart)
     }
 
-    /// What is known of the lines without a template, and of those of each: whether they hold a text. Where not all count that do,
-    /// `verdict` says it of a value that holds a text, as far as it can.
+    /// Searches the raw lines (entry 0) and each template (the following entries). If an occurrence alone is not enough for a match,
+    /// `verdict` evaluates each value that contains one.
     fn held(&self, sought: &Sought, verdict: Option<Verdict<'_>>, rows: &Picked) -> Result<Vec<Held>, BlockError> {
         let (mut held, asked) = (vec![Held::default(); self.templates.len() + 1], self.kinds_among(rows)?);
-        // Outside of a value a judge must see the whole line.
+        // For an occurrence outside a value, the filter must see the whole line.
         let found = if verdict.is_some() { Hit::Perhaps } else { Hit::Yes };
         if self.raw_rows > 0 && asked[0] {
             let (ends, raw) = self.raw()?;
@@ -211,7 +212,7 @@ impl Text {
         Ok(held)
     }
 
-    /// Per kind of line whether one of some rows may be of it.
+    /// Returns, for the raw lines and for each template, whether any selected row may belong to it.
     fn kinds_among(&self, rows: &Picked) -> Result<Vec<bool>, BlockError> {
         let are_all = rows.len() == self.rows() as usize;
         let mut asked = vec![are_all; self.templates.len() + 1];
@@ -222,7 +223,7 @@ impl Text {
         Ok(asked)
     }
 
-    /// What is known of each line, kind after kind, and where the lines of each kind begin.
+    /// Flattens the results into one entry per line, ordered by template. Also returns each template's start index.
     fn hits(&self, held: &[Held]) -> (Vec<Hit>, Vec<usize>) {
         let (mut hits, mut starts) = (Vec::with_capacity(self.rows() as usize), Vec::with_capacity(held.len()));
         let counts = [self.raw_rows].into_iter().chain(self.templates.iter().map(|template| template.rows as usize));
@@ -239,7 +240,7 @@ impl Text {
         (hits, starts)
     }
 
-    /// Keeps the rows that hold what was looked for, or the others; `holds_line` says it of a rebuilt line.
+    /// Keeps the matching rows, or the others if `holds` is false. `holds_line` decides possible matches from the reconstructed line.
     fn keep(
         &self,
         rows: &mut Picked,
@@ -271,7 +272,7 @@ impl Text {
                 let are_many = are_many && held[kinds.of(rows.start + at)].how == How::Perhaps;
                 failed = lines.write(rows.start + at, are_many, &mut line).err();
                 rebuilt += line.len();
-                // What is stored of lines says little of how long they are.
+                // Limit the decoded size, which can be far larger than the encoded size.
                 if rebuilt > BLOCK_INFLATED_BYTES_MAX {
                     failed = Some(BlockError::Malformed { part: "lines" });
                 }
@@ -282,26 +283,26 @@ impl Text {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Finds the texts where they lie in constants, across these and words with digits, or perhaps in a part of what is quoted; such
-    /// rows are `found`.
+    /// Finds occurrences that are in constant text, span constant text and word variables, or may overlap a quoted variable. Marks those
+    /// rows as `found`.
     fn find_places(&self, sought: &Sought, found: Hit, asked: &[bool], held: &mut [Held]) -> Result<(), BlockError> {
         let (mut template, mut last, mut outcome) = (0, 0, Ok(()));
         sought.wanted.each(&self.texts, &mut |place, hit| {
-            // Each of several places is looked for from the first template on.
+            // The search restarts at the first template for each pattern.
             if hit < last {
                 template = 0;
             }
             last = hit;
             template += self.templates[template..].partition_point(|template| template.to as usize <= hit);
             let Some(of) = self.templates.get(template) else { return };
-            // What lies across two templates, or in what is said of one, is none.
+            // Ignore hits that span two templates or overlap a template's length prefix.
             let is_inside = hit >= of.from as usize && hit + place.bytes.len() <= of.to as usize;
             let held = &mut held[template + 1];
             if outcome.is_err() || !is_inside || !asked[template + 1] || held.how == How::All && found == Hit::Yes {
                 return;
             }
             if place.words.is_empty() {
-                // A judge asks where else a text is.
+                // With a filter, one uncertain occurrence keeps the whole template uncertain.
                 let is_all = place.is_certain && (held.how != How::Perhaps || found == Hit::Yes);
                 held.how = if is_all { How::All } else { How::Perhaps };
             } else {
@@ -314,12 +315,12 @@ impl Text {
         outcome
     }
 
-    /// The rows of a template whose variables hold words from a place on; there is at least one such variable.
+    /// Returns the rows of a template whose variables, starting at position `hit`, satisfy `words`. `words` must not be empty.
     fn rows_with(&self, template: &Template, words: &[Words], hit: usize) -> Result<Hits, BlockError> {
         let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
         let conditions = || (first..).zip(words);
-        // A whole word comes first, for it leaves the fewest rows.
-        let (best, words) = conditions().min_by_key(|(_, words)| words.fit != Fit::Whole).expect("there is a word");
+        // Start with a whole-word condition, which is the most selective.
+        let (best, words) = conditions().min_by_key(|(_, words)| words.fit != Fit::Whole).expect("there is at least one condition");
         let fits = match (words.fit, words.words.as_slice()) {
             (Fit::Whole, [word]) => Fits::Whole(word),
             (Fit::End, [word]) => Fits::End(word),

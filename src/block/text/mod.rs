@@ -1,21 +1,20 @@
-//! Lines as templates and variables: what most lines have in common is written once, and each variable of each template is
-//! a column of its own. It does not know streams, times or metadata, nor in which order lines come.
+//! Stores lines as templates and variables. The text that lines share is stored once, and each variable of each template is a separate
+//! column of values.
 //!
-//! Columns of a block, beside those of the variables' values:
+//! In addition to the value columns, a block has these:
 //!
 //! ```text
-//! templates          varint number of lines, and per template: varint number of rows, varint length, and bytes, where
-//!                    byte 0 stands for a word and byte 1 for a quoted text
-//! template of a row  the number of its template, counted from 1, or 0 where it has none, as [`super::kinds`] describes
-//! raw lengths        per line without a template: varint, its bytes
-//! raw                these lines, one after the other
+//!   templates      varint line count; then per template: varint row count, varint length, and the bytes,
+//!                  in which byte 0 marks a word variable and byte 1 a quoted variable
+//!   row templates  each row's template number, starting at 1, or 0 if it has none; see super::kinds
+//!   raw lengths    per line without a template: varint length
+//!   raw            the concatenated lines without a template
 //! ```
 //!
-//! The values come per template, in their order, and per variable of it, in the order of their places, of all rows of the
-//! template, as [`super::values`] describes.
+//! Values are ordered by template, then variable position, then row, and encoded as described in [`super::values`].
 //!
-//! A line has a template where at least `TEMPLATE_ROWS_LEAST` lines of the block have the same, and where that has no more
-//! than `TEMPLATE_VARIABLES_MAX` variables. What varies in a line says [`cut`].
+//! A template is stored only if at least `TEMPLATE_ROWS_LEAST` lines in the block share it and it has at most `TEMPLATE_VARIABLES_MAX`
+//! variables. [`cut`] defines which parts of a line are variables.
 
 mod alike;
 pub(super) mod cut;
@@ -40,7 +39,7 @@ pub(super) use unpacked::{CutLines, Line};
 pub use varying::{Classifier, Kind, Varying};
 pub(super) use write::TextEncoder;
 
-/// The columns that lines lie in.
+/// The set of columns that stores one level of templated text.
 #[derive(Debug)]
 pub(super) struct Columns {
     templates: Column,
@@ -50,7 +49,7 @@ pub(super) struct Columns {
     values: values::Columns,
 }
 
-/// Those of the lines of a block.
+/// The columns for the log lines.
 pub(super) static LINES: Columns = Columns {
     templates: Column::Templates,
     template_of: Column::TemplateOf,
@@ -62,7 +61,7 @@ pub(super) static LINES: Columns = Columns {
     },
 };
 
-/// Those of the texts that vary in lines.
+/// The columns for string variables, which are templated a second time.
 static TEXTS: Columns = Columns {
     templates: Column::TextTemplates,
     template_of: Column::TextTemplateOf,

@@ -1,4 +1,4 @@
-//! Reads lines back from their templates and variables. Whatever the bytes say, it ends with lines or with an error.
+//! Reconstructs lines from templates and variables. Malformed input results in an error, never a panic.
 
 use std::cell::OnceCell;
 
@@ -17,29 +17,29 @@ use crate::limits::{
     BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
 };
 
-/// One template: a range of the column of templates.
+/// One template, as a byte range of the templates column.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Template {
     pub(super) from: u32,
     pub(super) to: u32,
-    /// How many rows have it.
+    /// The number of rows that use it.
     pub(super) rows: u32,
-    /// Variables of the templates before it.
+    /// The block-wide number of its first variable.
     pub(super) first: u32,
     pub(super) variables: u32,
 }
 
-/// The lines of a block: what is constant in them, and the way to the rest.
+/// Reads the templated lines of a block. Templates are loaded eagerly and variables on demand.
 #[derive(Debug)]
 pub(in super::super) struct Text {
     block: Container,
     columns: &'static Columns,
     rows: u32,
-    /// The column of templates.
+    /// The templates column.
     pub(super) texts: Bytes,
     pub(super) templates: Vec<Template>,
     pub(super) values: Stored,
-    /// How many lines have no template.
+    /// The number of lines without a template.
     pub(super) raw_rows: usize,
     raw: OnceCell<(Vec<u32>, Bytes)>,
     shapes: OnceCell<Shapes>,
@@ -51,13 +51,13 @@ fn malformed(part: &'static str) -> BlockError {
 }
 
 impl Text {
-    /// Reads the templates.
+    /// Reads the templates from the given set of columns.
     pub(in super::super) fn open(block: &Container, columns: &'static Columns) -> Result<Self, BlockError> {
         let texts = block.column(columns.templates)?;
         let (rows, templates) = read_templates(&texts).ok_or(malformed("templates"))?;
         let with: usize = templates.iter().map(|template| template.rows as usize).sum();
         let raw_rows = (rows as usize).checked_sub(with).ok_or(malformed("templates"))?;
-        // A column of few bytes can stand for many values.
+        // Limit the decoded size, because a tiny column can encode a huge number of values.
         let values = templates.iter().map(|template| template.rows as usize * template.variables as usize);
         if values.sum::<usize>() > BLOCK_VALUES_MAX {
             return Err(malformed("templates"));
@@ -76,39 +76,38 @@ impl Text {
         })
     }
 
-    /// The same of the lines of a block.
+    /// Opens the block's log lines and checks their count against the header.
     pub(in super::super) fn of_lines(block: &Container) -> Result<Self, BlockError> {
         Some(Self::open(block, &super::LINES)?).filter(|text| text.rows == block.head.rows).ok_or(malformed("lines"))
     }
 
-    /// How many lines there are.
     pub(in super::super) fn rows(&self) -> u32 {
         self.rows
     }
 
-    /// How many templates there are.
+    /// Returns the number of templates.
     pub(in super::super) fn templates(&self) -> usize {
         self.templates.len()
     }
 
-    /// Where the values of every variable lie, in the order of the templates.
+    /// Returns the encodings of all variables, in template order.
     pub(super) fn shapes(&self) -> Result<&Shapes, BlockError> {
         let counts = self.templates.iter().map(|template| (template.variables, template.rows));
         once(&self.shapes, || Shapes::read(&self.values, counts))
     }
 
-    /// The values of one variable, by its number among those of all templates.
+    /// Opens the values of a variable, given its block-wide number.
     pub(super) fn open_values(&self, variable: u32) -> Result<Values<'_>, BlockError> {
         let (shape, count) = self.shapes()?.get(variable)?;
         shape.open(&self.values, count)
     }
 
-    /// The template that has a variable.
+    /// Returns the index of the template that a variable belongs to.
     pub(super) fn template_of(&self, variable: u32) -> usize {
         self.templates.partition_point(|template| template.first + template.variables <= variable)
     }
 
-    /// The template of each row, counted from 1; 0: it has none.
+    /// Returns each row's template number, starting at 1. Rows without a template have 0.
     pub(super) fn kinds(&self) -> Result<&Kinds, BlockError> {
         once(&self.kinds, || {
             let raw = u32::try_from(self.raw_rows).expect("bounded by BLOCK_ROWS_MAX");
@@ -118,7 +117,7 @@ impl Text {
         })
     }
 
-    /// The lines without a template: the end of each, and their bytes.
+    /// Returns the end offsets and concatenated bytes of the lines without a template.
     pub(super) fn raw(&self) -> Result<&(Vec<u32>, Bytes), BlockError> {
         once(&self.raw, || {
             let lengths = self.block.column(self.columns.raw_lengths)?;
@@ -129,31 +128,31 @@ impl Text {
         })
     }
 
-    /// The bytes of a template, with those that stand for variables.
+    /// Returns a template's bytes, including the variable placeholders.
     pub(super) fn template(&self, template: &Template) -> &[u8] {
         &self.texts[template.from as usize..template.to as usize]
     }
 
-    /// The line of this rank among those without a template.
+    /// Returns the line with this rank among the lines without a template.
     pub(super) fn raw_line(&self, rank: usize) -> Result<&[u8], BlockError> {
         let (ends, raw) = self.raw()?;
         let from = if rank == 0 { 0 } else { ends[rank - 1] };
         Ok(&raw[from as usize..ends[rank] as usize])
     }
 
-    /// Its lines, to be rebuilt one by one.
+    /// Returns a decoder that reconstructs individual lines.
     pub(in super::super) fn lines(&self) -> Result<Lines<'_>, BlockError> {
         let open = self.templates.iter().map(|_| None).collect();
         Ok(Lines { text: self, kinds: self.kinds()?, open, pool: Vec::new() })
     }
 
-    /// The same for one who rebuilds them all.
+    /// Like `lines`, but preloads all strings, for callers that will read every line.
     pub(in super::super) fn all_lines(&self) -> Result<Lines<'_>, BlockError> {
         self.values.read_texts()?;
         self.lines()
     }
 
-    /// The lines of some rows one after the other, and the end of each.
+    /// Reconstructs the selected lines. Returns their end offsets and the concatenated text.
     pub(in super::super) fn read(&self, rows: &Picked) -> Result<(Vec<u32>, String), BlockError> {
         let malformed = || malformed("lines");
         let are_many = rows.len() * FEW_VALUES >= self.rows as usize;
@@ -172,21 +171,21 @@ impl Text {
     }
 }
 
-/// Lines that are being rebuilt. Values are read where the first line of their template is.
+/// Reconstructs lines. A template's values are opened when its first line is requested.
 #[derive(Debug)]
 pub(in super::super) struct Lines<'a> {
     text: &'a Text,
     kinds: &'a Kinds,
     open: Vec<Option<Box<Open<'a>>>>,
-    /// The long values of the unpacked templates.
+    /// Storage for the long values of fully decoded templates.
     pool: Vec<u8>,
 }
 
-/// A template of which lines were asked for.
+/// The decoding state of a template.
 #[derive(Debug)]
 enum Open<'a> {
-    /// What is constant before the first variable, and each variable with what is constant behind it. After `left` more lines it
-    /// is unpacked.
+    /// Values are decoded per line. Holds the constant prefix, then each variable with the constant text after it. After `left` more lines,
+    /// the template is fully decoded.
     Few {
         before: &'a [u8],
         variables: Vec<(Values<'a>, &'a [u8])>,
@@ -196,7 +195,7 @@ enum Open<'a> {
 }
 
 impl Lines<'_> {
-    /// Appends the line of a row. `are_many`: many lines of its template are going to be asked for.
+    /// Appends a row's line. Set `are_many` if many lines of the same template will be requested.
     #[inline]
     pub(in super::super) fn write(&mut self, row: usize, are_many: bool, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let (text, at) = (self.text, self.kinds.rank(row));
@@ -219,7 +218,7 @@ impl Lines<'_> {
                 out.extend_from_slice(before);
                 for (values, behind) in variables {
                     values.write(at, out)?;
-                    // What is stored of a line says little of how long it is.
+                    // Limit the decoded size, which can be far larger than the encoded size.
                     if out.len() - start > BLOCK_INFLATED_BYTES_MAX {
                         return Err(malformed("lines"));
                     }
@@ -233,7 +232,7 @@ impl Lines<'_> {
 
 fn open_template<'a>(text: &'a Text, template: &Template) -> Result<Open<'a>, BlockError> {
     let mut parts = text.template(template).split(|byte| matches!(*byte, WORD | QUOTED));
-    let before = parts.next().expect("even nothing has a first part");
+    let before = parts.next().expect("split yields at least one part");
     let mut variables = Vec::with_capacity(template.variables as usize);
     for (variable, behind) in (template.first..).zip(parts) {
         variables.push((text.open_values(variable)?, behind));
@@ -241,7 +240,7 @@ fn open_template<'a>(text: &'a Text, template: &Template) -> Result<Open<'a>, Bl
     Ok(Open::Few { before, variables, left: (template.rows as usize / FEW_VALUES).max(FEW_VALUES) })
 }
 
-/// How many lines there are, and the templates of most of them.
+/// Decodes the templates column into the total line count and the templates.
 fn read_templates(bytes: &[u8]) -> Option<(u32, Vec<Template>)> {
     let mut reader = Reader(bytes);
     let lines = if bytes.is_empty() { 0 } else { u32::try_from(reader.varint()?).ok()? };

@@ -1,5 +1,5 @@
-//! Texts that are looked for, of which any will do: one by itself, several all at once, so that many take little longer than
-//! one. It does not know where they are looked for.
+//! A set of search strings, of which any may match. Several strings are searched in one pass, which takes little longer than searching for
+//! one.
 
 use std::ops::Range;
 
@@ -9,30 +9,30 @@ use memchr::memmem::Finder;
 use super::cut::is_word;
 use super::wanted::Wanted;
 
-/// Texts to look for; none of them is empty.
+/// A set of non-empty search strings.
 #[derive(Clone, Debug)]
 pub struct Sought {
     finder: Together,
     pub(super) wanted: Wanted,
-    /// Whether one can lie within a word. Otherwise only a quoted variable can hold one.
+    /// Whether any string could occur inside a single word. If not, the only variables that can contain one are quoted variables.
     pub(super) fits_a_word: bool,
-    /// What finds them in values that are stored as digits.
+    /// Whether the strings can occur in integer- or hex-encoded values.
     pub(in super::super) digits: Digits,
 }
 
-/// Finds some texts in one pass.
+/// Searches for one or more strings in a single pass.
 #[derive(Clone, Debug)]
 enum Together {
     One(Box<Finder<'static>>),
     Any(AhoCorasick),
 }
 
-/// Which of some texts a value can hold that is stored as digits.
+/// Describes which search strings can occur in integer- or hex-encoded values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Digits {
-    /// The length of the shortest that is a number.
+    /// The length of the shortest string that consists only of decimal digits.
     pub(in super::super) number: Option<usize>,
-    /// Whether one has hexadecimal digits alone.
+    /// Whether any string consists only of lowercase hex digits.
     pub(in super::super) hex: bool,
 }
 
@@ -49,7 +49,7 @@ impl Digits {
 }
 
 impl Sought {
-    /// Gets ready to look for some texts; `None` where there is none, or an empty one, which everything holds.
+    /// Prepares a search. Returns `None` if `texts` is empty or contains the empty string, which matches everything.
     pub fn new(mut texts: Vec<Vec<u8>>) -> Option<Self> {
         texts.sort_unstable();
         texts.dedup();
@@ -60,7 +60,7 @@ impl Sought {
             [text] => Together::One(Box::new(Finder::new(text).into_owned())),
             _ => {
                 let all = together(&texts);
-                // Whatever holds a text holds what that one holds, which is then enough to look for.
+                // Drop strings that contain another search string, because the shorter one matches whenever they do.
                 texts.retain(|text| all.find_overlapping_iter(text).all(|found| found.len() == text.len()));
                 Together::Any(together(&texts))
             }
@@ -70,7 +70,7 @@ impl Sought {
         Some(Self { finder, fits_a_word, wanted: Wanted::new(&texts), digits })
     }
 
-    /// The text that ends first in another, and of those the first or any.
+    /// Returns the match that ends first. Ties are broken arbitrarily.
     #[inline]
     pub(in super::super) fn find(&self, text: &[u8]) -> Option<Range<usize>> {
         match &self.finder {
@@ -79,12 +79,12 @@ impl Sought {
         }
     }
 
-    /// The text, where it is a single one.
+    /// Returns the searcher if there is exactly one string.
     pub fn alone(&self) -> Option<&Finder<'static>> {
         if let Together::One(finder) = &self.finder { Some(finder) } else { None }
     }
 
-    /// Whether another text holds one of them.
+    /// Returns true if `text` contains any of the strings.
     #[inline]
     pub fn is_in(&self, text: &[u8]) -> bool {
         match &self.finder {
@@ -94,7 +94,7 @@ impl Sought {
     }
 }
 
-/// One automaton of some texts.
+/// Builds an Aho-Corasick automaton.
 pub(super) fn together(texts: &[Vec<u8>]) -> AhoCorasick {
-    AhoCorasick::new(texts).expect("a query's texts are fewer than an automaton's states")
+    AhoCorasick::new(texts).expect("a query's search strings fit within the automaton's state limit")
 }

@@ -1,4 +1,4 @@
-//! The lines of one template with all their values read, column by column. That is faster than to read them line by line.
+//! Decodes all values of a template column by column, which is faster than decoding them line by line.
 
 use super::super::BlockError;
 use super::super::kinds::Kinds;
@@ -7,16 +7,16 @@ use super::cut::{Cutter, QUOTED};
 use super::read::{Template, Text};
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
-/// The lines of a template. Their long values lie in a pool that the caller keeps.
+/// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
 #[derive(Debug)]
 pub(super) struct Unpacked {
-    /// The template, and [`SLACK`] bytes more.
+    /// The template, followed by [`SLACK`] bytes of padding.
     padded: Vec<u8>,
-    /// Where each variable stands in the template.
+    /// The position of each variable in the template.
     places: Vec<usize>,
-    /// Bytes of each line.
+    /// The length of each line.
     lengths: Vec<usize>,
-    /// Line after line.
+    /// The values in row-major order.
     values: Vec<Value>,
 }
 
@@ -33,7 +33,7 @@ impl Unpacked {
                 *length += value.len();
             }
         }
-        // A few bytes can stand for many long values.
+        // Limit the decoded size, because a few bytes can encode many long values.
         if lengths.iter().sum::<usize>() > BLOCK_INFLATED_BYTES_MAX {
             return Err(BlockError::Malformed { part: "lines" });
         }
@@ -46,12 +46,12 @@ impl Unpacked {
         &self.padded[..self.padded.len() - SLACK]
     }
 
-    /// The values of the line of this rank.
+    /// Returns the values of the line with this rank.
     fn values(&self, rank: usize) -> &[Value] {
         &self.values[rank * self.places.len()..][..self.places.len()]
     }
 
-    /// Appends the line of this rank.
+    /// Appends the line with this rank.
     #[inline(never)]
     pub(super) fn write(&self, rank: usize, pool: &[u8], out: &mut Vec<u8>) {
         let (start, end) = (out.len(), out.len() + self.lengths[rank]);
@@ -66,11 +66,11 @@ impl Unpacked {
     }
 }
 
-/// A line on its way into a sealed block.
+/// A line to be added to a sealed block.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum Line<'a> {
     Whole(&'a [u8]),
-    /// One that another block has cut already.
+    /// A line from another block, already split into template and values.
     Cut {
         len: usize,
         template: &'a [u8],
@@ -88,11 +88,11 @@ impl Line<'_> {
     }
 }
 
-/// All lines of a block, most of them not rebuilt.
+/// All lines of a block, mostly as templates and values.
 #[derive(Debug)]
 pub(in super::super) struct CutLines {
     kinds: Kinds,
-    /// Per kind its lines.
+    /// The raw lines, followed by the lines of each template.
     lines: Vec<OfKind>,
     pool: Vec<u8>,
 }
@@ -120,7 +120,7 @@ impl CutLines {
                 unpacked.write(rank, &pool, &mut line);
                 line
             });
-            // Lines that an earlier build cut otherwise are cut again.
+            // Re-tokenize lines that an older build split by different rules.
             let is_current =
                 whole.clone().take(1).all(|line| cutter.cut(&line, |_, _| {}) == Some(unpacked.template()));
             lines.push(if is_current { OfKind::Cut(unpacked) } else { OfKind::Whole(whole.collect()) });

@@ -1,5 +1,7 @@
-//! Tells lines apart by few of their variables, where whoever asks can prove from one line of a template that the others have no
-//! say: a number in a line of JSON, where the rest of the line is JSON whatever it is. It does not know JSON.
+//! Classifies lines by only a few of their variables.
+//!
+//! The caller inspects one sample line per template and names the variables that can affect the class. For example, to extract a number
+//! from a JSON line, the other variables are irrelevant if the line is valid JSON for any of their values.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -15,75 +17,76 @@ use super::alike::Gatherer;
 use super::cut::QUOTED;
 use super::read::Text;
 
-/// What every value of a variable is. Of the texts, each kind holds the ones before it.
+/// The character class that all values of a variable belong to. Each string class, from `Plain` on, includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Digits, of which the first is no zero unless it is the only one.
+    /// Digits without a leading zero, or "0".
     Number,
-    /// Digits.
+    /// Any digits.
     Digits,
-    /// Letters and digits, and bytes from 0x80 on.
+    /// ASCII letters, digits, and bytes from 0x80 up.
     Word,
-    /// Any text but control characters, quotes and backslashes.
+    /// Text without control characters, quotes or backslashes.
     Plain,
-    /// Any text but control characters, in which every quote and backslash is part of an escape of JSON (RFC 8259, section 7) other
-    /// than that of a character by its number.
+    /// Text without control characters, in which every quote and backslash is part of a JSON escape (RFC 8259, section 7) other than `\u`.
     Quoted,
-    /// Any text but control characters, in which a backslash stands before every quote.
+    /// Text without control characters, in which every quote is preceded by a backslash.
     Escaped,
-    /// Any text that is no end of a quoted one.
+    /// Any text that does not close the quoted string.
     Text,
 }
 
-/// Where a variable stands in one line of its template. One that is the same in all lines is none.
+/// A non-constant variable in a sample line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Varying {
-    /// Its bytes in that line.
+    /// Its byte range in the sample line.
     pub span: Range<usize>,
-    /// What it is in every line.
+    /// The character class of all its values.
     pub kind: Kind,
 }
 
-/// Sorts lines into classes.
+/// Assigns classes to lines.
 pub trait Classifier {
-    /// The variables that alone tell the lines of a template apart, by one of them; `None` where that cannot be said.
+    /// Given a sample line of a template, returns the indexes into `varying` of the variables that determine the class, or `None` if that
+    /// is unknown.
     fn telling(&mut self, line: &str, varying: &[Varying]) -> Option<Vec<usize>>;
 
-    /// The class of a line of a stream; `None`: it is left out.
+    /// Returns the class of a line in the given stream, or `None` to skip it.
     fn class(&mut self, stream: u32, line: &str) -> Option<u32>;
 
-    /// Who takes lines by what they have in common instead: nothing else is asked then, and no class given.
+    /// Returns a visitor that receives groups of similar lines instead. If there is one, the other methods are not called and no classes
+    /// are reported.
     fn gatherer(&mut self) -> Option<&mut dyn Gatherer> {
         None
     }
 }
 
-/// Classes of one template that are remembered by the numbers of words.
+/// The most dictionary code combinations whose classes are cached per template.
 const COMBINATIONS_MAX: usize = 1 << 10;
 
-/// The lines of one stream that have one template.
+/// How the lines of one template in one stream are classified.
 enum Alike<'a> {
     Told(Told<'a>),
-    /// Each is looked at.
+    /// Each line is reconstructed and classified separately.
     Not,
 }
 
-/// Lines that few variables tell apart.
+/// Classifies a template's lines by their relevant variables, caching the results.
 struct Told<'a> {
-    /// One of them.
+    /// A sample line.
     line: String,
-    /// These variables, with their places in it.
+    /// The relevant variables and their spans in the sample line.
     telling: Vec<(Range<usize>, Values<'a>)>,
-    /// Whether that is only so where a line has no backslash.
+    /// If set, lines that contain a backslash must be classified separately.
     unless_escaped: bool,
-    /// The classes found so far: per combination of words, where each variable is one of few words.
+    /// Cached classes by combination of dictionary codes. Used if all relevant variables have small dictionaries.
     by_words: Vec<Option<Option<u32>>>,
-    /// Otherwise by the values, each with a byte behind it that none holds.
+    /// Otherwise, cached classes by the concatenated values, each terminated by 0xff, which cannot occur in UTF-8.
     by_values: BTreeMap<Vec<u8>, Option<u32>>,
 }
 
 impl Told<'_> {
-    /// The class of the line of this rank.
+    /// Returns the class of the line with this rank.
     fn class(
         &mut self,
         rank: usize,
@@ -112,7 +115,7 @@ impl Told<'_> {
         Ok(class)
     }
 
-    /// The line of this rank, but for what has no say: that stays as it is in the one.
+    /// Returns the sample line with the relevant variables replaced by the values at this rank.
     fn line_of(&self, rank: usize) -> Result<Vec<u8>, BlockError> {
         let (mut line, mut from) = (Vec::with_capacity(self.line.len()), 0);
         for (span, values) in &self.telling {
@@ -126,7 +129,7 @@ impl Told<'_> {
 }
 
 impl Text {
-    /// Gives `each` the rows that have a class, in their order, neighbours of one class together. `runs` are the streams' rows.
+    /// Calls `each`, in row order, with every range of consecutive rows that share a class. `runs` are the rows to classify, by stream.
     pub(in super::super) fn classify(
         &self,
         runs: impl Iterator<Item = (u32, Range<u32>)>,
@@ -171,7 +174,7 @@ impl Text {
         Ok(())
     }
 
-    /// Per row whether its line has a backslash.
+    /// Returns, for each row, whether its line contains a backslash.
     fn escaped(&self) -> Result<Vec<bool>, BlockError> {
         let (mut rows, mut escaped) = (Picked::all(self.rows()), vec![false; self.rows() as usize]);
         self.retain(&Finder::new(b"\\"), true, &mut rows)?;
@@ -179,7 +182,7 @@ impl Text {
         Ok(escaped)
     }
 
-    /// What tells the lines of a template apart, by the one of this rank.
+    /// Determines how to classify a template's lines, using the line with this rank as the sample.
     fn alike(&self, kind: usize, rank: usize, classifier: &mut dyn Classifier) -> Result<Alike<'_>, BlockError> {
         let Some(template) = kind.checked_sub(1).map(|number| &self.templates[number]) else { return Ok(Alike::Not) };
         let (mut line, mut varying, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
@@ -196,7 +199,7 @@ impl Text {
                 kind = Kind::Plain;
             }
             if kind == Kind::Plain && !shape.is_same_alone() {
-                // Any plain text is as good as this row's, which would have to be read.
+                // Any plain text works as a sample, which avoids reading the real value.
                 line.push(b'x');
             } else {
                 self.open_values(variable)?.write(rank, &mut line)?;

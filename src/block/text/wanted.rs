@@ -1,10 +1,10 @@
-//! Texts that are looked for in lines, and what they look like in a template: the one place where it is decided how a text can lie
-//! across constants and variables.
+//! Translates search strings into patterns over templates. This is the only code that decides how a search string can span constant text
+//! and variables.
 //!
-//! A text is cut into words and the single bytes between them, as lines are. A word inside of the text is a whole word of the
-//! line: with a digit it is a variable there, without one it is written out. The first and the last may be the end and the
-//! beginning of a longer word; with a digit that is a variable as well, without one it may be either. So what a template must hold
-//! is known byte by byte, in up to four ways. Texts that look the same in a template are looked for there as one.
+//! A search string is split into words and separator bytes, like a line. An interior word is a whole word of the line: it is a variable if
+//! it contains a digit, and constant text otherwise. The first and last words may be the suffix and prefix of longer words. They are
+//! variables if they contain a digit, and may be either otherwise. Each string therefore yields up to four exact template patterns. Strings
+//! with the same pattern are searched together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use memchr::memmem::Finder;
 use super::cut::{QUOTED, WORD, is_word};
 use super::sought::{Digits, together};
 
-/// How a word of a text lies in a word of a line.
+/// The part of a line's word that a search word must match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Whole,
@@ -22,11 +22,11 @@ pub(super) enum Fit {
     End,
 }
 
-/// Words of which a variable holds one, where a template holds a text.
+/// A condition on one variable: its value must match one of `words`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Words {
     pub(super) fit: Fit,
-    /// Sorted, each once.
+    /// Sorted and deduplicated.
     pub(super) words: Vec<Vec<u8>>,
     pub(super) digits: Digits,
 }
@@ -37,7 +37,7 @@ impl Words {
         Self { fit, words: words.into_iter().map(<[u8]>::to_vec).collect(), digits }
     }
 
-    /// Whether one of them lies so in a value.
+    /// Returns true if the value satisfies the condition.
     pub(super) fn fit(&self, value: &[u8]) -> bool {
         let is_known = |part: &[u8]| self.words.binary_search_by(|word| word.as_slice().cmp(part)).is_ok();
         match (self.fit, self.words.as_slice()) {
@@ -50,40 +50,40 @@ impl Words {
     }
 }
 
-/// What a template holds where a text lies in a line.
+/// A template pattern that a search string can match, with conditions on its variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TemplateMatch {
-    /// Its bytes, with those that stand for variables.
+    /// The pattern, including variable placeholders.
     pub(super) bytes: Vec<u8>,
-    /// What must hold of each of these variables, in their order.
+    /// One condition per variable in the pattern, in order.
     pub(super) words: Vec<Words>,
-    /// Whether a text is there where all of it holds. Otherwise only the line can tell: the text may begin or end within a quoted
-    /// variable, or the words may be those of several texts.
+    /// Whether satisfying all conditions guarantees a match. If not, the line must be checked: the string may start or end inside a quoted
+    /// variable, or the matched words may come from different search strings.
     pub(super) is_certain: bool,
 }
 
-/// What templates hold where some texts lie in lines but for those that lie in one variable.
+/// The template patterns for a set of search strings. They cover all occurrences except those entirely within one variable.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     places: Vec<TemplateMatch>,
     finder: Each,
 }
 
-/// Finds all places.
+/// Finds all occurrences of the patterns.
 #[derive(Clone, Debug)]
 enum Each {
     OneByOne(Vec<Finder<'static>>),
     Together(AhoCorasick),
 }
 
-/// Places that are looked for one by one: so few are found faster so.
+/// Up to this many patterns, separate searches are faster than an automaton.
 const FEW_PLACES: usize = 8;
 
 fn has_digit(word: &[u8]) -> bool {
     word.iter().any(u8::is_ascii_digit)
 }
 
-/// The words of a text and the bytes between them, in their order.
+/// Splits text into words and single separator bytes.
 fn atoms(text: &[u8]) -> Vec<&[u8]> {
     let (mut atoms, mut at) = (Vec::new(), 0);
     while at < text.len() {
@@ -94,21 +94,21 @@ fn atoms(text: &[u8]) -> Vec<&[u8]> {
     atoms
 }
 
-/// What a word without a digit is that a text begins or ends with.
+/// How to treat a digit-free word at the start or end of a search string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Edge {
-    /// The end or the beginning of a word that is written out.
+    /// As part of a word in the constant text.
     Constant,
-    /// That of a variable.
+    /// As part of a variable.
     Variable,
-    /// Either.
+    /// As either, so it is left out of the pattern.
     Unknown,
 }
 
-/// The bytes that a template holds, and the words that lie in variables beside them.
+/// A template pattern and the words that its variables must match.
 type Way<'a> = (Vec<u8>, Vec<(Fit, &'a [u8])>);
 
-/// What a template holds where it holds a text so, and the words of the variables in it.
+/// Builds the pattern for a search string, given how to treat its first and last word.
 fn bytes_of<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> Way<'a> {
     let (mut bytes, mut words) = (Vec::new(), Vec::new());
     for (at, atom) in atoms.iter().enumerate() {
@@ -127,13 +127,13 @@ fn bytes_of<'a>(atoms: &[&'a [u8]], first: Edge, last: Edge) -> Way<'a> {
     (bytes, words)
 }
 
-/// What a template holds for certain where it holds this text next to a quote.
+/// Returns the part of the pattern that is certain for text next to a quote.
 fn certain(text: &[u8]) -> Vec<u8> {
     bytes_of(&atoms(text), Edge::Unknown, Edge::Unknown).0
 }
 
-/// The ways in which a text can lie in a template outside of quoted variables; a single word with a digit is a variable, or a part of
-/// one.
+/// Returns the patterns for occurrences outside quoted variables. A single word with a digit has none, because it is always within a
+/// variable.
 fn ways(text: &[u8]) -> Vec<Way<'_>> {
     let atoms = atoms(text);
     let edges = |atom: &[u8]| {
@@ -150,8 +150,8 @@ fn ways(text: &[u8]) -> Vec<Way<'_>> {
     }
 }
 
-/// Patterns of the ways in which a text with quotes can lie partly in quoted variables: of what comes before the first that it
-/// lies in. Such a one stands between two quotes and holds a blank or a slash, and no quote but escaped ones.
+/// Returns the patterns for occurrences that overlap a quoted variable. Each covers the text up to the first such variable. A quoted
+/// variable is enclosed in quotes, contains a space or a slash, and contains only escaped quotes.
 fn unclear(text: &[u8]) -> Vec<Vec<u8>> {
     let quotes: Vec<usize> = memchr::memchr_iter(b'"', text).collect();
     if text.contains(&b'\\') && !quotes.is_empty() {
@@ -163,12 +163,12 @@ fn unclear(text: &[u8]) -> Vec<Vec<u8>> {
         let mut opens = certain(&text[..=*quote]);
         opens.push(QUOTED);
         match quotes.get(number + 1) {
-            // All that is between two quotes is the variable.
+            // The whole text between the two quotes is the variable.
             Some(next) if text[quote + 1..*next].iter().any(|byte| matches!(byte, b' ' | b'/')) => patterns.push(opens),
             None if !right.is_empty() => patterns.push(opens),
             Some(_) | None => {}
         }
-        // A quote that the text begins with may be an escaped one.
+        // A quote at the start of the search string may be an escaped one.
         let is_first = number == 0 || number == 1 && quotes[0] == 0;
         if is_first && !left.is_empty() {
             let behind = &text[*quote..quotes.get(number + 1).map_or(text.len(), |next| next + 1)];
@@ -182,13 +182,13 @@ impl Wanted {
     pub(super) fn new(texts: &[Vec<u8>]) -> Self {
         let (mut unclears, mut known) = (BTreeSet::new(), BTreeMap::<_, Vec<(Fit, BTreeSet<&[u8]>)>>::new());
         for text in texts {
-            // Outside of quotes no line of a template has a byte that stands for a variable.
+            // In a templated line, placeholder bytes can only occur inside quoted variables.
             let is_quoted = memchr::memchr2(WORD, QUOTED, text).is_some();
             if !mutant!(QuotesNotEntered) {
                 unclears.extend(if is_quoted { vec![vec![QUOTED]] } else { unclear(text) });
             }
             for (bytes, words) in if is_quoted { Vec::new() } else { ways(text) } {
-                // What looks the same has its words at the same places, and fitting in the same way.
+                // Equal patterns have the same variable positions and the same kinds of fit.
                 let none = || words.iter().map(|(fit, _)| (*fit, BTreeSet::new())).collect();
                 let of = known.entry(bytes).or_insert_with(none);
                 of.iter_mut().zip(&words).for_each(|((_, known), (_, word))| known.extend([*word]));
@@ -210,7 +210,7 @@ impl Wanted {
         Self { places, finder }
     }
 
-    /// Gives `met` each place in some templates, and where.
+    /// Calls `met` with each pattern that occurs in `templates` and its position.
     pub(super) fn each(&self, templates: &[u8], met: &mut dyn FnMut(&TemplateMatch, usize)) {
         match &self.finder {
             Each::OneByOne(finders) => {
@@ -238,7 +238,7 @@ mod tests {
         String::from_utf8_lossy(text).replace('\0', "#").replace('\u{1}', "@")
     }
 
-    /// The places of some texts: what templates hold, and the words of their variables.
+    /// Returns each pattern for the search strings, with its variable conditions and whether it is certain.
     fn places(texts: &[&str]) -> Vec<(String, Vec<String>, bool)> {
         let texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
         let words = |words: &Words| {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_known_in_a_template_but_for_the_words_at_its_ends() {
+    fn only_the_first_and_last_word_of_a_search_string_are_ambiguous() {
         for (text, expected) in [
             ("12.34.5", vec![("#.#.#", vec!["End 12", "Whole 34", "Start 5"])]),
             ("password for ", vec![("# for ", vec!["End password"]), ("password for ", vec![])]),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_look_the_same_in_a_template_are_one_place_where_only_the_line_tells_which_words_go_together() {
+    fn strings_with_the_same_pattern_are_merged_and_uncertain_if_words_can_mix() {
         let place = |bytes: &str, words: &[&str], is_certain| {
             (bytes.to_owned(), words.iter().map(|words| (*words).to_owned()).collect(), is_certain)
         };
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_fits_where_one_of_the_words_lies_in_it_so() {
+    fn values_match_by_whole_word_prefix_or_suffix() {
         let words = |fit| Words::new(fit, [&b"12"[..], b"3"].into());
         for (fit, values) in [
             (Fit::Whole, [true, true, false, false, false]),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_may_end_within_a_quoted_variable_is_unclear() {
+    fn only_strings_that_may_overlap_a_quoted_variable_are_uncertain() {
         for (text, patterns) in [
             ("status", vec![]),
             (r#""status":5"#, vec![r#""status"@"#, r##"@":#"##]),

@@ -1,4 +1,4 @@
-//! Collects lines as templates and values, and writes their columns.
+//! Splits lines into templates and values, and encodes their columns.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,13 +12,13 @@ use super::cut::{Cutter, QUOTED};
 use super::{Columns, Line};
 use crate::limits::{TEMPLATE_ROWS_LEAST, TEMPLATES_MAX};
 
-/// Stands for the template of a line that cannot be cut: all of the line is one value. It is never stored.
+/// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
 const UNCUT: &[u8] = &[QUOTED];
 
-/// A template that some line has.
+/// A distinct template and its row count.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
-    /// Its bytes in the buffer of templates.
+    /// Its byte range in the template buffer.
     from: usize,
     to: usize,
     rows: u32,
@@ -26,13 +26,13 @@ struct Seen {
 
 #[derive(Clone, Copy, Debug)]
 struct Row {
-    /// Which of the templates seen.
+    /// An index into `Templates::seen`.
     template: u32,
-    /// Where its values begin.
+    /// The index of the row's first value.
     values: u32,
 }
 
-/// The distinct templates of some lines.
+/// The distinct templates of the lines added so far.
 #[derive(Debug, Default)]
 struct Templates {
     bytes: Vec<u8>,
@@ -41,7 +41,7 @@ struct Templates {
 }
 
 impl Templates {
-    /// Counts a line of a template, and answers the template's number.
+    /// Counts one line for `template` and returns the template's number.
     fn add(&mut self, template: &[u8]) -> u32 {
         let Self { bytes, seen, known } = self;
         let is = |number: u32| bytes[seen[number as usize].from..seen[number as usize].to] == *template;
@@ -58,7 +58,7 @@ impl Templates {
         &self.bytes[self.seen[number].from..self.seen[number].to]
     }
 
-    /// The numbers of those that are stored.
+    /// Returns the numbers of the templates that will be stored.
     fn chosen(&self) -> Vec<usize> {
         let is_stored = |at: &usize| self.seen[*at].rows >= TEMPLATE_ROWS_LEAST && self.get(*at) != UNCUT;
         (0..self.seen.len()).filter(is_stored).take(TEMPLATES_MAX).collect()
@@ -71,12 +71,12 @@ impl Templates {
     }
 }
 
-/// Lines that are being collected; its buffers are used again for every block.
+/// Encodes lines as templates and values. Its buffers are reused across blocks.
 #[derive(Debug)]
 pub(in super::super) struct TextEncoder {
     cutter: Cutter,
     rows: Vec<Row>,
-    /// Row after row.
+    /// The values in row-major order.
     values: Vec<Value>,
     interner: Interner,
     templates: Templates,
@@ -84,7 +84,7 @@ pub(in super::super) struct TextEncoder {
     written: Written,
 }
 
-/// The columns of a block.
+/// The output buffers for the encoded columns.
 #[derive(Debug)]
 struct Written {
     columns: &'static Columns,
@@ -110,7 +110,6 @@ impl TextEncoder {
         }
     }
 
-    /// Adds a line.
     pub(in super::super) fn push(&mut self, line: Line<'_>) {
         let Self { cutter, rows, values, interner, templates, .. } = self;
         let first = values.len();
@@ -133,7 +132,7 @@ impl TextEncoder {
         rows.push(Row { template: templates.add(template), values: first as u32 });
     }
 
-    /// Writes the columns of the lines.
+    /// Encodes the lines and returns their columns.
     pub(in super::super) fn write(&mut self) -> Vec<(Column, &[u8])> {
         let Self { rows, values, interner, templates, written, .. } = self;
         let (chosen, mut kind_of) = (templates.chosen(), vec![0; templates.seen.len()]);
@@ -141,7 +140,7 @@ impl TextEncoder {
         let kinds: Vec<u32> = rows.iter().map(|row| kind_of[row.template as usize]).collect();
         kinds::put(&mut written.kinds, &kinds, chosen.len() + 1);
 
-        // Per stored template: where the values of each of its rows begin.
+        // For each stored template, the index of each row's first value.
         let mut firsts: Vec<Vec<u32>> =
             chosen.iter().map(|number| Vec::with_capacity(templates.seen[*number].rows as usize)).collect();
         for (row, kind) in rows.iter().zip(kinds) {
@@ -160,14 +159,13 @@ impl TextEncoder {
         written.columns()
     }
 
-    /// The filter of the ids in the lines. An id has a digit and ten bytes or more, so it lies in a long value.
+    /// Builds the ID filter. An ID has a digit and at least ten bytes, so every ID is in the pool of long values.
     pub(in super::super) fn ids(&mut self) -> Vec<u8> {
         self.ids.clear();
         self.ids.add(self.interner.pool());
         self.ids.filter()
     }
 
-    /// Forgets the lines.
     pub(in super::super) fn clear(&mut self) {
         self.rows.clear();
         self.values.clear();
@@ -178,7 +176,7 @@ impl TextEncoder {
 }
 
 impl Written {
-    /// Writes a line whose template is not stored.
+    /// Writes a line verbatim, because its template is not stored.
     fn put_raw(&mut self, template: &[u8], values: &[Value], pool: &[u8]) {
         let start = self.raw.len();
         for (variables, constant) in template.split(|byte| *byte <= QUOTED).enumerate() {
@@ -190,7 +188,7 @@ impl Written {
         put(&mut self.raw_lengths, (self.raw.len() - start) as u64);
     }
 
-    /// Writes a template and its rows, whose values begin at `firsts`.
+    /// Writes a template and its values. `firsts` holds the index of each row's first value.
     fn put_template(&mut self, template: &[u8], firsts: &[u32], values: &[Value], pool: &[u8]) {
         put(&mut self.templates, firsts.len() as u64);
         put(&mut self.templates, template.len() as u64);

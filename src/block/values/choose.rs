@@ -1,54 +1,54 @@
-//! Chooses how the values of a variable are stored: by what they look like, and by how many bits that is about to take. It
-//! does not write them.
+//! Chooses the encoding for a variable, based on the form of its values and the estimated encoded size.
 
 use std::cmp::Reverse;
 
 use super::{COMMON_MAX, Value, WORDS_MAX};
 
-/// Bits that a byte of text takes once it is packed, about.
+/// The estimated compressed size of one byte of text, in bits.
 const BITS_PER_BYTE: u64 = 5;
-/// Bits that one more shape takes, about.
+/// The estimated size of an additional encoding descriptor, in bits.
 const SHAPE_BITS: u64 = 16;
-/// So few distinct values are stored as words wherever that saves anything: tallies count those.
+/// Up to this many distinct values, a full dictionary is used whenever it saves anything, because value counts are only stored for
+/// dictionaries.
 const FEW_WORDS: u64 = 16;
-/// Entropies are counted in this part of a bit.
+/// The fixed-point scale for entropies: units per bit.
 const FRACTION: u64 = 256;
-/// Values come as steps where the mean step is so many times smaller than their range.
+/// Delta encoding is used if the range of the values is more than this many times the mean delta.
 const STEPS_FROM: u64 = 16;
 
-/// How values are stored one by one.
+/// An encoding that stores each value directly, without a dictionary.
 #[derive(Debug)]
 pub(super) enum Plain {
-    /// Digits of each, or 0; and the numbers.
+    /// The fixed digit count, or 0 if there is none, and the parsed numbers.
     Numbers(u8, Vec<u64>),
     Steps(u8, Vec<u64>),
     Hex(u8),
     Texts,
 }
 
-/// How values that are not all the same are stored by what is distinct in them.
+/// Whether to use a dictionary for a non-constant variable.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Repeated {
     No,
-    /// The numbers of all distinct values, in the order to store them in.
+    /// A full dictionary: the IDs of all distinct values, in storage order.
     Words(Vec<u32>),
-    /// The same of the common values.
+    /// A partial dictionary: the IDs of the common values, in storage order.
     Common(Vec<u32>),
 }
 
 /// The distinct values of a column.
 #[derive(Debug, Default)]
 pub(super) struct Distinct {
-    /// An open table of their numbers, at most a quarter full.
+    /// An open-addressing table of value IDs, at most a quarter full.
     slots: Vec<u32>,
-    /// Each in the order in which they first come, and how often it comes.
+    /// Each distinct value and its count, in order of first appearance.
     pub(super) values: Vec<(Value, u32)>,
-    /// Per value its number among them.
+    /// Each input value's ID, an index into `values`.
     pub(super) of: Vec<u32>,
 }
 
 impl Distinct {
-    /// Numbers the values as they first come.
+    /// Counts the distinct values and assigns IDs in order of first appearance.
     pub(super) fn count(&mut self, values: &[Value]) {
         const FREE: u32 = u32::MAX;
         let size = (4 * values.len()).next_power_of_two();
@@ -60,7 +60,7 @@ impl Distinct {
         for (value, of) in values.iter().zip(&mut self.of) {
             let hash = u128::from(value.bits()) * 0x9e37_79b9_7f4a_7c15;
             let mut at = (hash >> 64 ^ hash >> 40) as usize & (size - 1);
-            // A free slot reads as the next number, which holds this value. So no branch asks whether the value is new.
+            // A free slot resolves to the next ID, which already holds this value. That avoids branching on whether the value is new.
             distinct[next as usize] = (*value, 0);
             while distinct[slots[at].min(next) as usize].0 != *value {
                 at = (at + 1) & (size - 1);
@@ -73,20 +73,20 @@ impl Distinct {
         self.values.truncate(next as usize);
     }
 
-    /// Chooses for values that take `each` so many bits one by one.
+    /// Chooses a dictionary, given that storing a value directly takes `each` bits.
     pub(super) fn choose(&self, each: u64) -> Repeated {
         let (count, known) = (self.of.len() as u64, self.values.len() as u64);
         let times = |number: &u32| u64::from(self.values[*number as usize].1);
-        // Bits of the indexes of a value that comes so often, in fractions.
+        // The total size of the codes for a value that occurs `times` times, in fixed-point bits.
         let index = |times: u64| times * (log2(count) - log2(times.max(1)));
         let mut repeated: Vec<u32> = (0..known as u32).filter(|number| times(number) > 1).collect();
         let single = known - repeated.len() as u64;
         let entropy = repeated.iter().map(times).map(index).sum::<u64>() + single * index(1);
-        // An index takes a bit at least, and two planes are packed apart.
+        // A code takes at least one bit. Two-byte codes cost extra, because their planes are compressed separately.
         let indexes = (entropy / FRACTION).max(count) + if known > 256 { count / 2 } else { 0 };
         let words = if known <= WORDS_MAX as u64 { known * each + indexes } else { u64::MAX };
 
-        // Variables share the code of their frame. It fits all where the most frequent value of each has the same index.
+        // Variables in a frame share one entropy code, which works best if each gives its most frequent value the same code.
         if repeated.len() > COMMON_MAX {
             repeated.select_nth_unstable_by_key(COMMON_MAX, |number| (Reverse(times(number)), *number));
             repeated.truncate(COMMON_MAX);
@@ -116,19 +116,19 @@ impl Distinct {
     }
 }
 
-/// The binary logarithm in fractions, by a parabola between powers of two. Whole numbers give the same blocks on every machine.
+/// Approximates log2 in fixed point, with a parabola between powers of two. Integer arithmetic keeps blocks identical on all platforms.
 fn log2(number: u64) -> u64 {
     let whole = u64::from(number.ilog2());
     let part = ((number * FRACTION) >> whole) - FRACTION;
     whole * FRACTION + part + part * (FRACTION - part) / (3 * FRACTION)
 }
 
-/// Bits that tell so many things apart.
+/// Returns the number of bits needed to distinguish `things` values.
 fn bits(things: u64) -> u64 {
     u64::from(things.saturating_sub(1).checked_ilog2().map_or(0, |log| log + 1))
 }
 
-/// How values are stored one by one, and about how many bits each then takes.
+/// Chooses a direct encoding and estimates its size in bits per value.
 pub(super) fn plain(values: &[Value], pool: &[u8]) -> (Plain, u64) {
     if let Some((digits, numbers)) = numbers(values, pool) {
         let (least, most) = numbers.iter().fold((u64::MAX, 0), |(least, most), v| (least.min(*v), most.max(*v)));
@@ -147,7 +147,7 @@ pub(super) fn plain(values: &[Value], pool: &[u8]) -> (Plain, u64) {
     (Plain::Texts, (BITS_PER_BYTE * bytes).div_ceil(values.len() as u64))
 }
 
-/// The values as numbers, where they can be written back from them.
+/// Parses the values as integers, if that is lossless.
 fn numbers(values: &[Value], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
     let (mut out, mut padded) = (Vec::with_capacity(values.len()), false);
     for value in values {
@@ -159,10 +159,10 @@ fn numbers(values: &[Value], pool: &[u8]) -> Option<(u8, Vec<u64>)> {
     (!padded || values.iter().all(|value| value.len() == len)).then_some((len as u8, out))
 }
 
-/// How many hexadecimal digits each value is, where all are as many.
+/// Returns the common width if all values are lowercase hex strings of the same length.
 fn hex(values: &[Value], pool: &[u8]) -> Option<u8> {
     let digits = u8::try_from(values[0].len()).ok().filter(|digits| *digits >= 4)?;
-    // Digits and letters come at random, so a branch on each would be slow.
+    // Digits and letters alternate randomly, so branching on them would be slow.
     let and_digit = |all: bool, byte: &u8| all & (byte.is_ascii_digit() | (b'a'..=b'f').contains(byte));
     let fits = |value: &Value| value.len() == usize::from(digits) && value.text(pool).iter().fold(true, and_digit);
     values.iter().all(fits).then_some(digits)

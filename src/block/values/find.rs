@@ -1,5 +1,4 @@
-//! Finds values without writing them all out: numbers by their planes, words by their index. It does not know what the values are
-//! part of.
+//! Searches encoded values without decoding them all: integers by their byte planes, and dictionary-encoded values by their codes.
 
 use super::super::BlockError;
 use super::super::picked::Picked;
@@ -9,12 +8,12 @@ use super::read::Values;
 use super::value::write_number;
 use super::{Shape, Shapes, Stored, Texts, TextsIn, malformed};
 
-/// Whether something is what is looked for.
+/// Whether a value or line matches a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in super::super) enum Hit {
     #[default]
     No,
-    /// What stands around it has a say.
+    /// It depends on the surrounding text.
     Perhaps,
     Yes,
 }
@@ -25,23 +24,23 @@ impl From<bool> for Hit {
     }
 }
 
-/// Whether a value is a hit that holds a text looked for.
+/// Decides whether a value that contains a search string is a match.
 pub(in super::super) type Verdict<'a> = &'a dyn Fn(&[u8]) -> Hit;
 
-/// The positions of the values that are hits, each once and in any order.
+/// The positions of matching values, without duplicates and in no particular order.
 pub(in super::super) type Hits = Vec<(usize, Hit)>;
 
-/// So few distinct values are looked for in an index one by one.
+/// Up to this many matching dictionary entries, the codes are scanned once per entry.
 const FEW_WORDS: usize = 4;
 
-/// What a value must be, as far as that helps to find it.
+/// A necessary condition for a match, used to speed up the search.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) enum Fits<'a> {
-    /// The same.
+    /// The value equals this string.
     Whole(&'a [u8]),
-    /// It ends so.
+    /// The value ends with this string.
     End(&'a [u8]),
-    /// It holds one of some texts somewhere.
+    /// The value contains one of the search strings.
     Other(Digits),
 }
 
@@ -55,8 +54,8 @@ impl Fits<'_> {
 }
 
 impl Shape {
-    /// The hits among `count` values; `known` as for [`Shape::open_with`]. Where no distinct one is, it is not
-    /// read which value is which.
+    /// Returns the matches among `count` values. `known` is as for [`Shape::open_with`]. If no dictionary entry matches, the codes are not
+    /// read.
     pub(in super::super) fn marked(
         &self,
         stored: &Stored,
@@ -94,7 +93,7 @@ impl Shape {
     }
 }
 
-/// The values whose word is a hit. `word_at` gives the word of a value, and `low` has its low byte.
+/// Returns the values whose dictionary entry is in `words`. `word_at` returns a value's code, and `low` holds the low byte of each code.
 fn with_words(words: &Hits, low: &[u8], word_at: impl Fn(usize) -> usize) -> Hits {
     let mut marked = Hits::new();
     if words.len() <= FEW_WORDS {
@@ -112,7 +111,7 @@ fn with_words(words: &Hits, low: &[u8], word_at: impl Fn(usize) -> usize) -> Hit
 }
 
 impl Values<'_> {
-    /// Calls `met` with the position of each value that is a hit.
+    /// Calls `met` with the position of each matching value.
     fn positions(&self, fits: Fits<'_>, hit: Verdict<'_>, met: &mut dyn FnMut(usize, Hit)) -> Result<(), BlockError> {
         match self {
             Self::Same(value, count) => {
@@ -120,7 +119,7 @@ impl Values<'_> {
                 (0..*count).filter(|_| hit > Hit::No).for_each(|at| met(at, hit));
             }
             Self::Numbers(digits, least, numbers) => find_numbers(*digits, *least, numbers, fits, hit, met),
-            Self::Words(..) | Self::Common(_) => unreachable!("distinct values are searched by themselves"),
+            Self::Words(..) | Self::Common(_) => unreachable!("dictionaries are searched by entry"),
             Self::Known(hits) => {
                 hits.iter().enumerate().filter(|(_, hit)| **hit > Hit::No).for_each(|(at, hit)| met(at, *hit));
             }
@@ -153,7 +152,7 @@ impl Values<'_> {
     }
 }
 
-/// The same of numbers above the least, with at least so many digits.
+/// Like `positions`, for integers stored relative to `least` and zero-padded to `digits`.
 fn find_numbers(
     digits: usize,
     least: u64,
@@ -195,7 +194,7 @@ fn find_numbers(
     }
 }
 
-/// A word as a number; `None` where it is none, or more than any that is stored.
+/// Parses a decimal number. Returns `None` for non-digits or on overflow.
 fn number(word: &[u8]) -> Option<u64> {
     word.iter().try_fold(0_u64, |number, byte| {
         let digit = byte.is_ascii_digit().then(|| u64::from(byte - b'0'))?;
@@ -204,7 +203,7 @@ fn number(word: &[u8]) -> Option<u64> {
 }
 
 impl Stored {
-    /// Per text whether it holds one that is looked for.
+    /// Returns, for each string value, whether it contains a search string.
     fn texts_with(&self, sought: &Sought) -> Result<Vec<Hit>, BlockError> {
         match self.columns.texts {
             TextsIn::Whole(..) => {
@@ -224,8 +223,8 @@ impl Stored {
         }
     }
 
-    /// Finds the values of some variables that hold one of some texts and are hits: all of them, or as the `verdict` says.
-    /// `shapes` is asked only where one may hold a text.
+    /// Calls `met` with the values of each variable that contain a search string, filtered by `verdict` if one is given. `shapes` is called
+    /// only if a match is possible.
     pub(in super::super) fn find<'s>(
         &self,
         sought: &Sought,
@@ -237,7 +236,7 @@ impl Stored {
         let Digits { number, hex: is_hex } = sought.digits;
         let mut texts = self.texts_with(sought)?;
         let in_texts = texts.contains(&Hit::Yes);
-        // Values that are all the same lie among the shapes.
+        // Constants are stored in the encodings column.
         if !in_texts && !is_hex && !sought.is_in(self.shapes()?) {
             return Ok(());
         }

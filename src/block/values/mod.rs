@@ -1,35 +1,35 @@
-//! The values of one variable: how they are stored, and read one by one. A variable is what varies in the lines of one
-//! template, or what one field beside them holds. This room does not know which.
+//! Encodings for a column of values: one variable of a line template, or one metadata field.
 //!
-//! In the column of shapes, per variable, a byte and what follows it:
+//! For each variable, the encodings column (`Shape`) holds a tag byte followed by parameters:
 //!
 //! ```text
-//! 0 same     varint length and bytes of the one value
-//! 1 numbers  u8 digits (0: none begins with a zero; else all have so many), varint least value, then planes of what is above it
-//! 2 steps    the same, where the planes hold the difference to the value before (to the least, for the first), zigzag-coded
-//! 3 hex      u8 digits, as many as every value has, lower case: the column of hex holds two in a byte, the first in its
-//!            high half; of an odd number the last half is 0
-//! 4 texts    as many as there are values, behind those of the variables before
-//! 7 plain    the same, none of which holds a control character, a quote or a backslash
-//! 8 escaped  the same, none of which holds a control character
-//! 9 quoted   the same, where every quote and backslash is part of an escape of JSON without a number
-//! 5 words    varint number of distinct values, u8 planes of an index; the column of indexes holds the number of each value
-//!            among them, low bytes first; the shape of the distinct values follows, one of those above
-//! 6 common   varint number of common values, varint number of the rest: the column of indexes holds a byte for each value, its
-//!            number among the common ones, or any greater number; the shapes of both follow, each one of the first five
+//!   0 constant    varint length and bytes of the value
+//!   1 integers    u8 digits (0 if no value has a leading zero, else the fixed width), varint minimum, and the plane layout;
+//!                 the planes hold each value minus the minimum
+//!   2 deltas      like 1, but the planes hold the zigzag-encoded delta from the previous value (from the minimum, for the first)
+//!   3 hex         u8 digits, the fixed width of the lowercase values; the hex column holds two digits per byte, high nibble
+//!                 first, and an odd width is padded with 0
+//!   4 strings     one string per value, following the strings of the previous variables
+//!   7 plain       like 4, and no string has a control character, quote or backslash
+//!   8 escaped     like 4, and no string has a control character
+//!   9 quoted      like 8, and every quote and backslash is part of a JSON escape other than \u
+//!   5 dictionary  varint entry count, u8 bytes per code; the indexes column holds each value's code, low bytes first;
+//!                 the encoding of the entries follows, and is one of the above
+//!   6 common      a partial dictionary: varint count of common values, varint count of the rest; the indexes column holds one
+//!                 byte per value, either its code or any larger number for the rest; the encodings of both sets follow,
+//!                 and neither is 5 or 6
 //! ```
 //!
-//! Distinct and common values may stand in any order, and are no more than the values.
+//! Dictionary entries may be in any order, and never outnumber the values. A dictionary has at most 65,536 entries. Integers have at most
+//! 19 digits.
 //!
-//! The columns of numbers, noise, indexes and hex, where they are long, are cut into frames between two variables: who needs the values
-//! of few reads few frames.
+//! A plane layout is a u8 plane count and a u8 mask of the incompressible planes (see `planes`). The planes are stored in the numbers
+//! column and the incompressible column. These two, the indexes column and the hex column are split into frames at variable boundaries if
+//! they are long, so reading a few variables reads only a few frames.
 //!
-//! Planes are a u8 number of them and a u8 that says which are noise, as `planes` describes; they lie in the columns of
-//! numbers and of noise. Numbers have at most 19 digits, and at most 65,536 values are distinct words.
-//!
-//! Texts of all variables come one after the other. Those of lines are lines again, with templates and variables of their own,
-//! since what is quoted in lines is mostly alike: requests, agents, paths. The texts of those, and of metadata, have a column of
-//! lengths, a varint each, and one of the texts.
+//! The strings of all variables are stored in sequence. Strings from log lines are templated again, because quoted text such as requests,
+//! user agents and paths is repetitive. Strings at that second level, and metadata strings, use a column of varint lengths and a column of
+//! bytes.
 
 mod choose;
 mod find;
@@ -63,35 +63,35 @@ const STEPS: u8 = 2;
 const HEX: u8 = 3;
 const WORDS: u8 = 5;
 const COMMON: u8 = 6;
-/// Shapes of texts, by what these are where they are quoted.
+/// The encoding tag for each character class of strings.
 const TEXT_KINDS: [(u8, Kind); 4] = [(4, Kind::Text), (7, Kind::Plain), (8, Kind::Escaped), (9, Kind::Quoted)];
-/// Digits of a number: 10^19 fits 64 bits.
+/// The most digits in an integer value: 10^19 fits in 64 bits.
 const DIGITS_MAX: usize = 19;
-/// Values are read one by one while fewer than one in so many are asked for.
+/// Values are decoded individually if fewer than one in this many is requested.
 pub(super) const FEW_VALUES: usize = 8;
-/// Distinct values that are looked up by an index.
+/// The maximum dictionary size.
 const WORDS_MAX: usize = 1 << 16;
-/// Common values: an index of one byte names them, and the rest.
+/// The maximum size of a partial dictionary. One more code is needed to mark the other values, and codes are one byte.
 const COMMON_MAX: usize = 255;
 
-/// The columns that the values of some variables lie in.
+/// The set of columns that stores the values of a group of variables.
 #[derive(Debug)]
 pub(super) struct Columns {
-    /// Those of shapes, numbers, noise, indexes and hex.
+    /// The encodings, numbers, incompressible, indexes and hex columns.
     pub(super) of: [Column; 5],
     pub(super) texts: TextsIn,
 }
 
-/// Where texts lie.
+/// How string values are stored.
 #[derive(Debug)]
 pub(super) enum TextsIn {
-    /// Columns of their lengths, and of them.
+    /// Verbatim, in a column of lengths and a column of bytes.
     Whole(Column, Column),
-    /// They are lines again.
+    /// As templates and variables, in these columns.
     Lines(&'static text::Columns),
 }
 
-/// The same when they are read, each column when it is first needed.
+/// Reads the value columns of a block, loading each on first use.
 #[derive(Debug)]
 pub(super) struct Stored {
     block: Container,
@@ -99,11 +99,11 @@ pub(super) struct Stored {
     read: [OnceCell<Frames>; 5],
     lines: OnceCell<Box<Text>>,
     texts: OnceCell<Texts>,
-    /// How many texts were asked for before all were read.
+    /// The number of strings requested individually, which decides when to decode them all.
     asked: Cell<usize>,
 }
 
-/// Texts one after the other, and the end of each.
+/// Concatenated strings and their end offsets.
 #[derive(Debug)]
 struct Texts {
     ends: Vec<u32>,
@@ -119,16 +119,16 @@ impl Texts {
     }
 }
 
-/// Texts that are read one by one.
+/// Reads string values individually.
 #[derive(Debug)]
 pub(super) struct SingleTexts<'a> {
     stored: &'a Stored,
-    /// Those that are lines again: opened by the first, for to open them takes longer than to read one.
+    /// The decoder for templated strings. Created on first use and kept, because that costs more than reading a string.
     lines: RefCell<Option<Lines<'a>>>,
 }
 
 impl SingleTexts<'_> {
-    /// Appends a text; by itself while few are asked for.
+    /// Appends a string. Decodes it individually until so many were requested that decoding all is cheaper.
     fn write(&self, number: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         let Self { stored, lines } = self;
         if let (TextsIn::Lines(columns), None) = (&stored.columns.texts, stored.texts.get()) {
@@ -150,11 +150,11 @@ impl SingleTexts<'_> {
     }
 }
 
-/// Each variable opens the texts for itself, with a place for every template. So many places count as one text that is asked for.
-/// That bounds their memory where both variables and templates are many.
+/// Each variable creates its own string decoder, with a slot per template. This many slots count as one requested string, which bounds
+/// memory if there are many variables and many templates.
 const TEMPLATES_A_TEXT: usize = 128;
 
-/// One of the columns.
+/// An index into `Columns::of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Store {
     Shapes,
@@ -181,7 +181,7 @@ impl Stored {
         self.read[store as usize].get_or_init(|| self.block.frames(self.columns.of[store as usize]))
     }
 
-    /// So many bytes of a column from a position on: what one variable has there lies in one frame, unless it is long.
+    /// Reads `bytes` bytes at offset `from` of a column. A variable's data is within one frame unless it is very long.
     fn part(&self, store: Store, from: u32, bytes: usize) -> Result<&[u8], BlockError> {
         self.frames(store).read(from as usize, bytes)
     }
@@ -195,7 +195,7 @@ impl Stored {
         once(&self.lines, || Text::open(&self.block, columns).map(Box::new)).map(|lines| &**lines)
     }
 
-    /// The texts, where they are lines again.
+    /// Returns the string values, if they are templated.
     pub(super) fn inner(&self) -> Result<Option<&Text>, BlockError> {
         match &self.columns.texts {
             TextsIn::Lines(columns) => self.lines(columns).map(Some),
@@ -207,12 +207,12 @@ impl Stored {
         SingleTexts { stored: self, lines: RefCell::new(None) }
     }
 
-    /// Reads all texts now, for one who is going to ask for them all.
+    /// Preloads all strings, for callers that will read every one.
     pub(super) fn read_texts(&self) -> Result<(), BlockError> {
         self.texts().map(drop)
     }
 
-    /// All texts.
+    /// Returns all strings, decoding them on first use.
     fn texts(&self) -> Result<&Texts, BlockError> {
         once(&self.texts, || match self.columns.texts {
             TextsIn::Whole(lengths, texts) => {
@@ -232,9 +232,9 @@ impl Stored {
     }
 }
 
-/// What a text is between two quotes.
+/// Returns the character class of a quoted string's contents.
 fn kind_of(text: &[u8]) -> Kind {
-    // No early end: that makes it one pass of vector instructions.
+    // No early exit, so that the loop is vectorized.
     if !text.iter().fold(false, |met, byte| met | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\')) {
         return Kind::Plain;
     }
@@ -257,15 +257,15 @@ fn malformed() -> BlockError {
     BlockError::Malformed { part: "variables" }
 }
 
-/// Where the values of one variable lie: read from its shape alone.
+/// The encoding of one variable and the location of its data, parsed from the encodings column.
 #[derive(Clone, Debug)]
 pub(super) enum Shape {
-    /// A range of the column of shapes.
+    /// A constant, stored at this range of the encodings column.
     Same {
         from: u32,
         to: u32,
     },
-    /// Also steps.
+    /// Integers, delta-encoded if `steps` is set.
     Numbers {
         steps: bool,
         digits: u8,
@@ -278,7 +278,7 @@ pub(super) enum Shape {
         digits: u8,
         hex: u32,
     },
-    /// The number of the first text, and what all are between quotes.
+    /// Strings: the number of the first one, and the character class of all.
     Texts {
         first: u32,
         kind: Kind,
@@ -289,7 +289,7 @@ pub(super) enum Shape {
         indexes: u32,
         words: Box<Self>,
     },
-    /// The common values and the rest, each with their number.
+    /// A partial dictionary. `both` holds the count and encoding of the common values and of the rest.
     Common {
         indexes: u32,
         both: Box<[(u32, Self); 2]>,
@@ -297,12 +297,12 @@ pub(super) enum Shape {
 }
 
 impl Shape {
-    /// Whether all values are the same.
+    /// Returns true if all values are equal.
     pub(super) fn is_same_alone(&self) -> bool {
         matches!(self, Self::Same { .. })
     }
 
-    /// How many distinct words the values are, where they are stored as such.
+    /// Returns the dictionary size, if the values are dictionary-encoded.
     pub(super) fn distinct(&self) -> Option<usize> {
         match self {
             Self::Words { count, .. } => Some(*count as usize),
@@ -312,7 +312,7 @@ impl Shape {
         }
     }
 
-    /// What all values are, of a word with a digit or of a quoted text.
+    /// Returns the character class of all values. `quoted` is true for a quoted variable and false for a word.
     pub(super) fn kind(&self, stored: &Stored, quoted: bool) -> Result<Kind, BlockError> {
         let (digits, word) = if quoted { (Kind::Plain, Kind::Plain) } else { (Kind::Digits, Kind::Word) };
         Ok(match self {
@@ -343,7 +343,7 @@ impl Shape {
         })
     }
 
-    /// Whether some values are stored as numbers, or as hexadecimal digits where `hex`.
+    /// Returns true if any values are hex-encoded (if `hex` is set) or integer-encoded (if not).
     fn has_digits(&self, hex: bool) -> bool {
         match self {
             Self::Numbers { .. } => !hex,

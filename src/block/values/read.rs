@@ -1,5 +1,4 @@
-//! Reads values back by their shapes, and of the columns only what is asked for. Whatever the bytes say, it ends with values or with
-//! an error.
+//! Decodes values, reading only the required parts of the columns. Malformed input results in an error, never a panic.
 
 use super::super::BlockError;
 use super::super::column::unzigzag;
@@ -9,60 +8,61 @@ use super::value::{Value, write_number};
 use super::{Hit, Shape, SingleTexts, Store, Stored, malformed};
 use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
-/// The values of one variable, ready to be read by their position.
+/// Random access to the values of one variable.
 #[derive(Debug)]
 pub(in super::super) enum Values<'a> {
-    /// The one value, and how often it comes.
+    /// A constant and the number of values.
     Same(&'a [u8], usize),
-    /// Digits that every number has, or 0; what each is above; and how far.
+    /// The zero-padded width (or 0), the minimum, and each value's distance from the minimum.
     Numbers(usize, u64, Numbers<'a>),
-    /// The same, added up.
+    /// The zero-padded width (or 0), and the integers decoded from their deltas.
     Steps(usize, Vec<u64>),
     Hex(usize, &'a [u8]),
-    /// The number of the first text, how many there are, and where they lie.
+    /// The number of the first string, the count, and the string reader.
     Texts(usize, usize, SingleTexts<'a>),
-    /// Texts of which nothing is known but whether each is a hit.
+    /// Strings that are not decoded. Only whether each matches a search is known.
     Known(&'a [Hit]),
-    /// The distinct values, how many they are, and the number of each value among them.
+    /// The dictionary entries, their count, and each value's code.
     Words(Box<Self>, usize, Index<'a>),
     Common(Box<Common<'a>>),
 }
 
-/// The number of each value's word.
+/// The dictionary code of each value.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Index<'a> {
     pub(super) low: &'a [u8],
     high: Option<&'a [u8]>,
 }
 
-/// Values of which some are common.
+/// Values encoded with a partial dictionary.
 #[derive(Debug)]
 pub(in super::super) struct Common<'a> {
     words: Values<'a>,
     rest: Values<'a>,
-    /// How many values are common.
+    /// The dictionary size.
     count: usize,
-    /// Per value its number among the common ones; past them: it is one of the rest.
+    /// Each value's code. A code of `count` or more means that the value is in `rest`.
     indexes: &'a [u8],
     rare: Rare,
 }
 
-/// Which values are not common. Per 64 values: their mask, and how many such values come before them.
+/// A rank/select index of the values that are not in the partial dictionary. For every 64 values, it holds a bit mask and the number of
+/// such values before them.
 #[derive(Debug)]
 pub(super) struct Rare(Vec<(u64, usize)>);
 
 impl Rare {
-    /// How many of them come before a position.
+    /// Returns the number of rare values before position `at`.
     fn before(&self, at: usize) -> usize {
         let (mask, before) = self.0[at / WINDOW];
         before + (mask & ((1 << (at % WINDOW)) - 1)).count_ones() as usize
     }
 
-    /// The position of the one that so many come before.
+    /// Returns the position of the rare value with this rank.
     pub(super) fn position(&self, rank: usize) -> usize {
         let window = self.0.partition_point(|(_, before)| *before <= rank) - 1;
         let (mask, before) = self.0[window];
-        window * WINDOW + ones(mask).nth(rank - before).expect("they were counted")
+        window * WINDOW + ones(mask).nth(rank - before).expect("the rank is below the number of rare values")
     }
 }
 
@@ -72,7 +72,7 @@ impl Index<'_> {
         usize::from(self.low[at]) | self.high.map_or(0, |high| usize::from(high[at]) << 8)
     }
 
-    /// The numbers where a byte is enough for each.
+    /// Returns the codes if they are one byte each.
     pub(in super::super) fn bytes(&self) -> Option<&[u8]> {
         self.high.is_none().then_some(self.low)
     }
@@ -89,12 +89,12 @@ impl Index<'_> {
 }
 
 impl Shape {
-    /// The `count` values of this shape; reads the columns that they lie in.
+    /// Opens `count` values with this encoding, reading the columns they need.
     pub(in super::super) fn open<'a>(&self, stored: &'a Stored, count: usize) -> Result<Values<'a>, BlockError> {
         self.open_with(stored, count, None)
     }
 
-    /// Which of the distinct values each of `count` words is.
+    /// Reads and validates the codes of `count` dictionary-encoded values.
     pub(super) fn index<'a>(&self, stored: &'a Stored, count: usize) -> Result<Index<'a>, BlockError> {
         let Self::Words { count: distinct, planes, indexes, .. } = self else { return Err(malformed()) };
         let bytes = stored.part(Store::Indexes, *indexes, usize::from(*planes) * count)?;
@@ -103,7 +103,7 @@ impl Shape {
         if index.is_below(*distinct as usize) { Ok(index) } else { Err(malformed()) }
     }
 
-    /// The same of values of which some are common, and which are not.
+    /// Like `index`, for a partial dictionary. Also returns the index of the rare values.
     pub(super) fn index_of_common<'a>(&self, stored: &'a Stored, count: usize) -> Result<(&'a [u8], Rare), BlockError> {
         let Self::Common { indexes, both } = self else { return Err(malformed()) };
         let indexes = stored.part(Store::Indexes, *indexes, count)?;
@@ -115,8 +115,8 @@ impl Shape {
         if others == both[1].0 as usize { Ok((indexes, Rare(rare))) } else { Err(malformed()) }
     }
 
-    /// The distinct values, and how many they are, where each of the `count` values is said to be one of these. Which one it is, is
-    /// not read.
+    /// Returns the dictionary and its size, without reading the codes. A constant counts as a dictionary of one entry. Returns `None` for
+    /// other encodings.
     pub(in super::super) fn words<'a>(
         &self,
         stored: &'a Stored,
@@ -129,7 +129,7 @@ impl Shape {
         })
     }
 
-    /// The same as [`Shape::open`], where `known` says of every text whether it is a hit: no text is read then.
+    /// Like [`Shape::open`], but if `known` gives each string's search result, no strings are read.
     pub(super) fn open_with<'a>(
         &self,
         stored: &'a Stored,
@@ -184,7 +184,7 @@ fn steps_of<'a>(digits: u8, least: u64, steps: Numbers<'a>) -> Values<'a> {
 }
 
 impl Values<'_> {
-    /// How many words there are, of which each value is one; `None` where values are no words.
+    /// Returns the dictionary size, which is 1 for a constant, or `None` for other encodings.
     pub(in super::super) fn words(&self) -> Option<usize> {
         match self {
             Self::Same(..) => Some(1),
@@ -198,13 +198,13 @@ impl Values<'_> {
         }
     }
 
-    /// The number of the word that a value is, where values are words.
+    /// Returns the dictionary code of a value, or 0 if there is no dictionary.
     #[inline]
     pub(in super::super) fn word(&self, at: usize) -> usize {
         if let Self::Words(_, _, index) = self { index.get(at) } else { 0 }
     }
 
-    /// Appends the value at a position.
+    /// Appends the value at position `at`.
     #[inline]
     pub(in super::super) fn write(&self, at: usize, out: &mut Vec<u8>) -> Result<(), BlockError> {
         match self {
@@ -212,7 +212,7 @@ impl Values<'_> {
             Self::Numbers(digits, least, numbers) => write_number(least.wrapping_add(numbers.get(at)), *digits, out),
             Self::Steps(digits, numbers) => write_number(numbers[at], *digits, out),
             Self::Hex(digits, bytes) => write_hex(*digits, bytes, at, out),
-            Self::Known(_) => unreachable!("such values are only searched"),
+            Self::Known(_) => unreachable!("search results cannot be decoded"),
             Self::Texts(first, _, texts) => return texts.write(first + at, out),
             Self::Words(words, _, index) => return words.write(index.get(at), out),
             Self::Common(common) => {
@@ -223,7 +223,7 @@ impl Values<'_> {
         Ok(())
     }
 
-    /// Appends all values. The texts of long ones go to `pool`.
+    /// Decodes all values into `out`. The bytes of long values are appended to `pool`.
     pub(in super::super) fn unpack(&self, pool: &mut Vec<u8>, out: &mut Vec<Value>) -> Result<(), BlockError> {
         match self {
             Self::Same(_, count) => out.extend(std::iter::repeat_n(self.value(0, pool)?, *count)),
@@ -239,7 +239,7 @@ impl Values<'_> {
             }
             Self::Hex(digits, bytes) => self.unpack_written(bytes.len() / digits.div_ceil(2), pool, out)?,
             Self::Texts(_, count, _) => self.unpack_written(*count, pool, out)?,
-            Self::Known(_) => unreachable!("such values are only searched"),
+            Self::Known(_) => unreachable!("search results cannot be decoded"),
             Self::Words(words, count, index) => {
                 let mut distinct = Vec::with_capacity(*count);
                 words.unpack(pool, &mut distinct)?;
@@ -270,7 +270,7 @@ impl Values<'_> {
         if pool.len() <= BLOCK_INFLATED_BYTES_MAX { Ok(Value::appended(pool, from)) } else { Err(malformed()) }
     }
 
-    /// The number of the text that a value is; `None` where it is stored as something else.
+    /// Returns the string number of a value, or `None` if it is not stored as a string.
     #[inline]
     pub(in super::super) fn text(&self, at: usize) -> Option<usize> {
         match self {
@@ -286,7 +286,7 @@ impl Values<'_> {
 }
 
 impl<'a> Common<'a> {
-    /// The values that one is among, and its position there.
+    /// Returns the set that holds the value at `at`, and its position in that set.
     #[inline]
     fn get(&self, at: usize) -> (&Values<'a>, usize) {
         let index = usize::from(self.indexes[at]);

@@ -1,4 +1,4 @@
-//! Reads the column of shapes, which says where the values of each variable lie.
+//! Parses the encodings column, which gives each variable's encoding and the location of its data.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ use super::{
     COMMON, COMMON_MAX, DIGITS_MAX, HEX, NUMBERS, SAME, STEPS, Shape, Stored, TEXT_KINDS, WORDS, WORDS_MAX, malformed,
 };
 
-/// How much of each column some variables take.
+/// An offset into each value column.
 #[derive(Clone, Copy, Debug, Default)]
 struct Taken {
     shapes: u32,
@@ -20,16 +20,16 @@ struct Taken {
     texts: u32,
 }
 
-/// The shapes of many variables. A search needs few of them, so only their places are kept.
+/// An index of the variables' encodings. A search needs only a few, so it stores their offsets and parses them on demand.
 #[derive(Debug)]
 pub(in super::super) struct Shapes {
     bytes: Vec<u8>,
-    /// Per variable what those before it take, and how many values it has. One more entry marks the end.
+    /// Each variable's column offsets and value count, followed by an entry that marks the end.
     starts: Vec<(Taken, u32)>,
 }
 
 impl Shapes {
-    /// Reads through the column. `counts` are pairs: so many variables of so many values each.
+    /// Scans the column. `counts` yields each template's number of variables and number of rows.
     pub(in super::super) fn read(
         stored: &Stored,
         counts: impl Iterator<Item = (u32, u32)> + Clone,
@@ -47,54 +47,53 @@ impl Shapes {
         if cursor.is_at_end() { Ok(Self { bytes: cursor.all.to_vec(), starts }) } else { Err(malformed()) }
     }
 
-    /// The shape of a variable, and how many values it has.
+    /// Returns a variable's encoding and value count.
     pub(in super::super) fn get(&self, variable: u32) -> Result<(Shape, usize), BlockError> {
         let (taken, count) = self.starts[variable as usize];
         Ok((Cursor { all: &self.bytes, taken }.shape(count as usize)?, count as usize))
     }
 
-    /// Whether all values of a variable are the same.
+    /// Returns true if a variable is constant.
     pub(in super::super) fn is_same(&self, variable: u32) -> bool {
         self.bytes[self.starts[variable as usize].0.shapes as usize] == SAME
     }
 
-    /// Where the shape of each variable ends.
+    /// Returns the end offset of each variable's encoding.
     pub(super) fn ends(&self) -> Vec<u32> {
         self.starts[1..].iter().map(|(taken, _)| taken.shapes).collect()
     }
 
-    /// The numbers of the texts of a variable.
+    /// Returns the range of string numbers that belong to a variable.
     pub(super) fn texts(&self, variable: u32) -> Range<usize> {
         let [from, to] = [variable, variable + 1].map(|at| self.starts[at as usize].0.texts as usize);
         from..to
     }
 }
 
-/// Reads shapes one after the other.
+/// Parses encodings sequentially.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Cursor<'a> {
     all: &'a [u8],
     taken: Taken,
 }
 
-/// Takes so much of a column: where that begins.
+/// Advances the offset `at` by `bytes` and returns its previous value.
 #[inline]
 fn take(at: &mut u32, bytes: usize) -> Option<u32> {
     Some(std::mem::replace(at, at.checked_add(u32::try_from(bytes).ok()?)?))
 }
 
 impl<'a> Cursor<'a> {
-    /// One before the first.
     pub(in super::super) fn new(stored: &'a Stored) -> Result<Self, BlockError> {
         Ok(Self { all: stored.shapes()?, taken: Taken::default() })
     }
 
-    /// The shape of the next variable, of `count` values.
+    /// Parses the encoding of the next variable, which has `count` values.
     pub(in super::super) fn shape(&mut self, count: usize) -> Result<Shape, BlockError> {
         self.read::<true>(count).flatten().ok_or_else(malformed)
     }
 
-    /// `None` where the shape is malformed. Unless it is to `KEEP` it, it only passes over it.
+    /// Parses the next encoding, or only skips it if `KEEP` is false. Returns `None` if it is malformed.
     #[inline(always)]
     fn read<const KEEP: bool>(&mut self, count: usize) -> Option<Option<Shape>> {
         let all = self.all;
@@ -123,7 +122,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The next shape, which is one of values stored one by one.
+    /// Parses the next encoding, which must not be a dictionary.
     #[inline(always)]
     fn plain(&mut self, count: usize) -> Option<Shape> {
         let all = self.all;
@@ -138,7 +137,7 @@ impl<'a> Cursor<'a> {
             kind @ (NUMBERS | STEPS) => {
                 let digits = shapes.byte().filter(|digits| usize::from(*digits) <= DIGITS_MAX)?;
                 let (least, planes) = (shapes.varint()?, Layout::new(shapes.byte()?, shapes.byte()?)?);
-                // Steps are added up in memory: without a plane all values would be the same.
+                // Deltas are decoded into memory, so reject zero planes. Such a variable would have been stored as a constant.
                 if kind == STEPS && planes.bytes == 0 {
                     return None;
                 }
@@ -161,7 +160,7 @@ impl<'a> Cursor<'a> {
         Some(shape)
     }
 
-    /// Whether the shapes are all read; what the other columns hold beyond is never looked at.
+    /// Returns true if all encodings have been read. Trailing data in other columns is ignored.
     pub(in super::super) fn is_at_end(&self) -> bool {
         self.taken.shapes as usize == self.all.len()
     }

@@ -68,7 +68,7 @@ fn texts(texts: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn values_are_stored_by_what_they_look_like_and_come_back() {
+fn values_get_the_expected_encoding_and_round_trip() {
     let drawn = |at: u64| at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 8;
     let columns = [
         (SAME, texts(&["a1", "a1"])),
@@ -93,7 +93,7 @@ fn values_are_stored_by_what_they_look_like_and_come_back() {
 }
 
 #[test]
-fn of_many_values_those_of_one_variable_are_read_without_the_others() {
+fn reading_one_variable_does_not_read_the_frames_of_others() {
     const VALUES: usize = 3_000;
     let (mut stores, mut columns) = (Stores::new(&COLUMNS), Vec::new());
     for variable in 0..5 {
@@ -108,7 +108,7 @@ fn of_many_values_those_of_one_variable_are_read_without_the_others() {
     for (number, column) in columns.iter().enumerate() {
         let values = cursor.shape(VALUES).unwrap().open(&stored, VALUES);
         if number == 4 {
-            assert!(matches!(values, Err(BlockError::Checksum { .. })), "the last byte is its");
+            assert!(matches!(values, Err(BlockError::Checksum { .. })), "the corrupted last byte belongs to this variable");
             continue;
         }
         let (values, mut last) = (values.unwrap(), Vec::new());
@@ -118,14 +118,14 @@ fn of_many_values_those_of_one_variable_are_read_without_the_others() {
 }
 
 #[test]
-fn the_largest_numbers_in_the_wildest_order_come_back() {
+fn extreme_alternating_integers_round_trip() {
     let column: Vec<String> = (0..300_u64).map(|at| (at % 2 * 9_999_999_999_999_999_998 + at).to_string()).collect();
     assert_eq!(back(std::slice::from_ref(&column)).1, [column]);
 }
 
 proptest! {
     #[test]
-    fn any_values_come_back(columns in prop::collection::vec(
+    fn arbitrary_values_round_trip(columns in prop::collection::vec(
         prop_oneof![
             prop::collection::vec("[0-9]{1,20}", 1..40),
             prop::collection::vec("[0-9]{3}", 1..40),

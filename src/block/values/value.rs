@@ -1,26 +1,27 @@
-//! One value in memory, as eight bytes. Most values are short, so they are copied, compared and parsed as one machine word.
-//! Nothing here is stored.
+//! An eight-byte in-memory representation of a value. Most values are short, so they can be copied, compared and parsed as one `u64`. This
+//! is not a storage format.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::numbering::Numbering;
 use super::DIGITS_MAX;
 
-/// Bytes of a value that holds its text itself.
+/// The maximum length of an inline value.
 const SHORT_MAX: usize = 7;
-/// Bytes that are copied at once.
+/// The size of a fixed-length copy, and therefore the padding that buffers need.
 pub(in super::super) const SLACK: usize = 32;
-/// Marks a value whose text lies in a pool.
+/// The flag for a value that is stored in a pool.
 const LONG: u64 = 1 << 63;
 const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 const EIGHT_DIGITS: u64 = 100_000_000;
 
-/// A short value is its text, zeros, and its length in the last byte. A long one is a u32 position and a u31 length in a pool.
+/// A short value holds its bytes inline, zero-padded, with the length in the last byte. A long value holds a 32-bit offset into a pool and
+/// a 31-bit length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Value([u8; 8]);
 
 impl Value {
-    /// The first `len` bytes of `text`, if they are few enough. It is faster where more bytes follow.
+    /// Creates an inline value from the first `len` bytes of `text`, if they fit. Faster if `text` has at least eight bytes.
     #[inline]
     fn short(text: &[u8], len: usize) -> Option<Self> {
         (len <= SHORT_MAX).then(|| {
@@ -29,7 +30,7 @@ impl Value {
         })
     }
 
-    /// Takes what was appended to a pool from a position on.
+    /// Creates a value from `pool[from..]`. A short value is removed from the pool.
     #[inline]
     pub(super) fn appended(pool: &mut Vec<u8>, from: usize) -> Self {
         let len = pool.len() - from;
@@ -37,7 +38,7 @@ impl Value {
         short.unwrap_or(Self((LONG | (len as u64) << 32 | from as u64).to_le_bytes()))
     }
 
-    /// A number with at least so many digits.
+    /// Formats a number, zero-padded to `digits`.
     #[inline(always)]
     pub(super) fn of_number(number: u64, digits: usize, pool: &mut Vec<u8>) -> Self {
         Self::short_number(number, digits).unwrap_or_else(|| Self::long_number(number, digits, pool))
@@ -69,19 +70,17 @@ impl Value {
         self.bits() & LONG != 0
     }
 
-    /// Bytes of its text.
     #[inline]
     pub(in super::super) fn len(self) -> usize {
         (if self.is_long() { (self.bits() ^ LONG) >> 32 } else { self.bits() >> 56 }) as usize
     }
 
-    /// Its text.
     #[inline]
     pub(super) fn text<'a>(&'a self, pool: &'a [u8]) -> &'a [u8] {
         if self.is_long() { &pool[self.bits() as u32 as usize..][..self.len()] } else { &self.0[..self.len()] }
     }
 
-    /// Appends its text.
+    /// Appends the value's bytes.
     #[inline(always)]
     pub(in super::super) fn write(self, pool: &[u8], out: &mut Vec<u8>) {
         if self.is_long() {
@@ -93,7 +92,7 @@ impl Value {
         }
     }
 
-    /// Writes its text as [`overwrite`] does.
+    /// Writes the value's bytes in the same way as [`overwrite`].
     #[inline(always)]
     pub(in super::super) fn overwrite<'o>(self, pool: &[u8], out: &'o mut [u8]) -> &'o mut [u8] {
         if self.is_long() {
@@ -103,7 +102,7 @@ impl Value {
         &mut out[self.len() & SHORT_MAX..]
     }
 
-    /// The number that its digits are, and whether a zero pads it.
+    /// Parses the value as an integer. Also returns whether it has a leading zero.
     #[inline]
     pub(super) fn number(self, pool: &[u8]) -> Option<(u64, bool)> {
         let len = self.len();
@@ -120,7 +119,7 @@ impl Value {
     }
 }
 
-/// At most eight bytes, little-endian.
+/// Loads up to eight bytes as a little-endian integer.
 #[inline]
 fn word_of(text: &[u8]) -> u64 {
     let half = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
@@ -130,8 +129,8 @@ fn word_of(text: &[u8]) -> u64 {
     }
 }
 
-/// Writes the first `len` bytes of `text` to the front of `out`, and answers what is behind them. It may spoil [`SLACK`] bytes of
-/// that: a copy of a fixed size needs no call and no branch on the length.
+/// Copies the first `len` bytes of `text` to the start of `out` and returns the rest of `out`. May clobber up to [`SLACK`] bytes of the
+/// rest, because a fixed-size copy avoids a `memcpy` call and branching on the length.
 #[inline(always)]
 pub(in super::super) fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]) -> &'o mut [u8] {
     match (text.first_chunk::<SLACK>(), out.first_chunk_mut()) {
@@ -141,17 +140,17 @@ pub(in super::super) fn overwrite<'o>(text: &[u8], len: usize, out: &'o mut [u8]
     &mut out[len..]
 }
 
-/// Kept apart, or the compiler makes one call of both copies.
+/// Not inlined, or the compiler merges both copies into one `memcpy` call.
 #[inline(never)]
 fn copy(text: &[u8], out: &mut [u8]) {
     out[..text.len()].copy_from_slice(text);
 }
 
-/// The number in the lowest `len` bytes of a word. Neighbouring digits are joined three times.
+/// Parses the decimal digits in the lowest `len` bytes of `text`, combining adjacent groups in three steps (SWAR).
 #[inline]
 fn parse(text: u64, len: usize) -> Option<u64> {
     let digits = (text ^ ZEROS).checked_shl(64 - 8 * len as u32)?;
-    // A byte above 9 has a bit in its high half, at the latest after 6 is added.
+    // A byte above 9 has a bit set in its high nibble, either already or after adding 6.
     if (digits | digits.wrapping_add(0x0606_0606_0606_0606)) & 0xf0f0_f0f0_f0f0_f0f0 != 0 {
         return None;
     }
@@ -160,7 +159,8 @@ fn parse(text: u64, len: usize) -> Option<u64> {
     Some((fours & 0xffff) * 10_000 + (fours >> 32))
 }
 
-/// The digits of a number below 10^8, a byte each, the first lowest. Each step divides all parts at once, by multiplying.
+/// Returns the eight decimal digits of a number below 10^8, one per byte, most significant digit in the lowest byte. Each step divides all
+/// groups at once by multiplying.
 #[inline]
 fn eight_digits(number: u64) -> u64 {
     let fours = (number / 10_000) | (number % 10_000) << 32;
@@ -170,7 +170,7 @@ fn eight_digits(number: u64) -> u64 {
     tens | (twos - tens * 10) << 8
 }
 
-/// Appends a number with at least so many digits.
+/// Appends a number, zero-padded to `digits`.
 pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
     if let Some(short) = Value::short_number(number, digits) {
         return short.write(&[], out);
@@ -181,7 +181,7 @@ pub(super) fn write_number(number: u64, digits: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(&(eight_digits(number % EIGHT_DIGITS) | ZEROS).to_le_bytes());
 }
 
-/// Makes values that are equal exactly where their texts are.
+/// Creates values that compare equal if and only if their bytes do.
 #[derive(Debug, Default)]
 pub(in super::super) struct Interner {
     pool: Vec<u8>,
@@ -190,7 +190,7 @@ pub(in super::super) struct Interner {
 }
 
 impl Interner {
-    /// The value of the first `len` bytes of `text`.
+    /// Interns the first `len` bytes of `text`.
     #[inline]
     pub(in super::super) fn value(&mut self, text: &[u8], len: usize) -> Value {
         match Value::short(text, len) {
@@ -199,7 +199,7 @@ impl Interner {
         }
     }
 
-    /// The same of a value of another pool.
+    /// Interns a value from another pool.
     #[inline]
     pub(in super::super) fn adopt(&mut self, value: Value, pool: &[u8]) -> Value {
         if value.is_long() { self.long(value.text(pool)) } else { value }
@@ -218,12 +218,12 @@ impl Interner {
         long[number as usize]
     }
 
-    /// Each distinct text of eight bytes or more, with a blank behind it.
+    /// Returns the pool: each distinct value of eight or more bytes, followed by a space.
     pub(in super::super) fn pool(&self) -> &[u8] {
         &self.pool
     }
 
-    /// Forgets the values, and expects as many again.
+    /// Clears the interner, keeping capacity for the same number of values.
     pub(in super::super) fn clear(&mut self) {
         self.known.begin(self.long.len());
         self.pool.clear();
@@ -248,14 +248,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_are_written_as_the_standard_library_does(bits in any::<u64>(), less in 0..64, digits in 0..=DIGITS_MAX) {
+        fn number_formatting_matches_the_standard_library(bits in any::<u64>(), less in 0..64, digits in 0..=DIGITS_MAX) {
             let (number, mut pool) = (bits >> less, Vec::new());
             let (value, expected) = (Value::of_number(number, digits, &mut pool), format!("{number:0digits$}"));
             prop_assert_eq!(value.text(&pool), expected.as_bytes());
         }
 
         #[test]
-        fn only_digits_are_a_number(text in "[0-9]{0,12}[/:aé]?[0-9]{0,9}") {
+        fn only_digit_strings_parse_as_numbers(text in "[0-9]{0,12}[/:aé]?[0-9]{0,9}") {
             let mut interner = Interner::default();
             let value = interner.value(text.as_bytes(), text.len());
             let expected = text.parse::<u64>().ok().filter(|_| text.len() <= DIGITS_MAX);

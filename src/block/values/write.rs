@@ -1,4 +1,4 @@
-//! Writes the values of variables to their columns.
+//! Encodes the values of variables into their columns.
 
 use super::super::column::{SHORT, put, zigzag};
 use super::super::frame::Column;
@@ -7,7 +7,7 @@ use super::super::text::{Kind, Line, TextEncoder};
 use super::choose::{Distinct, Plain, Repeated, plain};
 use super::{COMMON, COMMON_MAX, Columns, HEX, NUMBERS, SAME, STEPS, TEXT_KINDS, TextsIn, Value, WORDS, kind_of};
 
-/// The columns that values are written to.
+/// Encodes variables into the value columns.
 #[derive(Debug)]
 pub(in super::super) struct Stores {
     columns: &'static Columns,
@@ -15,13 +15,13 @@ pub(in super::super) struct Stores {
     numbers: Planes,
     indexes: Vec<u8>,
     hex: Vec<u8>,
-    /// Where each of the columns but the shapes may be cut: between two variables.
+    /// The offsets at which each column except the encodings may be split into frames. All are variable boundaries.
     cuts: [Vec<usize>; 4],
     texts: Texts,
     distinct: Distinct,
 }
 
-/// Texts under way.
+/// The output for string values.
 #[derive(Debug)]
 enum Texts {
     Whole(Vec<u8>, Vec<u8>),
@@ -38,7 +38,7 @@ impl Stores {
         Self { columns, shapes: Vec::new(), numbers, indexes: Vec::new(), hex: Vec::new(), cuts, texts, distinct }
     }
 
-    /// The columns of all values. Long ones come in pieces, so that the values of some variables can be read without the others.
+    /// Returns the encoded columns. Long ones are split into pieces, so that a variable can be read without the others.
     pub(in super::super) fn write(&mut self) -> Vec<(Column, &[u8])> {
         let Self { columns, shapes, numbers, indexes, hex, cuts, texts, .. } = self;
         let [of_shapes, of_others @ ..] = columns.of;
@@ -57,7 +57,7 @@ impl Stores {
                 all.extend([(*of_lengths, lengths.as_slice()), (*of_texts, texts)]);
             }
             (Texts::Lines(lines), _) => all.extend(lines.write()),
-            (Texts::Whole(..), TextsIn::Lines(_)) => unreachable!("made for these columns"),
+            (Texts::Whole(..), TextsIn::Lines(_)) => unreachable!("the string encoder was created for these columns"),
         }
         all
     }
@@ -73,8 +73,8 @@ impl Stores {
         }
     }
 
-    /// Writes the values of one variable, of which there is at least one. Where they become distinct words: the number of each
-    /// value's word, and how many words there are.
+    /// Encodes one variable, which must have at least one value. If it gets a full dictionary, returns each value's code and the dictionary
+    /// size.
     pub(in super::super) fn put(&mut self, values: &[Value], pool: &[u8]) -> Option<(&[u32], usize)> {
         let ends = [&self.numbers.packed, &self.numbers.noise, &self.indexes, &self.hex].map(Vec::len);
         for (cuts, end) in self.cuts.iter_mut().zip(ends) {
@@ -105,7 +105,7 @@ impl Stores {
         self.shapes.extend_from_slice(value);
     }
 
-    /// Writes values one by one, of which there is at least one.
+    /// Encodes at least one value without a dictionary.
     fn put_each(&mut self, values: &[Value], pool: &[u8]) {
         if values.iter().all(|value| *value == values[0]) {
             return self.put_same(values[0].text(pool));
@@ -116,12 +116,12 @@ impl Stores {
     fn put_plain(&mut self, values: &[Value], pool: &[u8], plain: Plain) {
         match plain {
             Plain::Numbers(digits, mut numbers) => {
-                let least = numbers.iter().copied().min().expect("there is a value");
+                let least = numbers.iter().copied().min().expect("there is at least one value");
                 numbers.iter_mut().for_each(|number| *number -= least);
                 self.put_numbers(NUMBERS, digits, least, &numbers);
             }
             Plain::Steps(digits, mut numbers) => {
-                let least = numbers.iter().copied().min().expect("there is a value");
+                let least = numbers.iter().copied().min().expect("there is at least one value");
                 let mut before = least;
                 for number in &mut numbers {
                     let step = number.wrapping_sub(std::mem::replace(&mut before, *number));
@@ -140,7 +140,7 @@ impl Stores {
             Plain::Texts => {
                 let kind = values.iter().map(|value| kind_of(value.text(pool))).max().unwrap_or(Kind::Plain);
                 let shape = TEXT_KINDS.iter().find(|(_, of)| *of == kind);
-                self.shapes.push(shape.expect("what a quoted text can be").0);
+                self.shapes.push(shape.expect("every string class has a tag").0);
                 for value in values.iter().map(|value| value.text(pool)) {
                     match &mut self.texts {
                         Texts::Whole(lengths, texts) => {
@@ -161,7 +161,7 @@ impl Stores {
         self.shapes.extend([layout.bytes, layout.noise]);
     }
 
-    /// Gives each value the place of its word in `order` for a number, or 255 where it has none. Answers these words.
+    /// Replaces each value's ID with its position in `order`, or 255 if it is absent. Returns the dictionary entries.
     fn renumber(&mut self, order: &[u32]) -> Vec<Value> {
         let Distinct { values, of, .. } = &mut self.distinct;
         let mut places = vec![COMMON_MAX as u32; values.len()];
