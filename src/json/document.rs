@@ -1,4 +1,4 @@
-//! The members of one JSON object, or of a map in another encoding.
+//! The top-level members of a JSON object, or of a map in another encoding.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::{Any, members, sanitized};
 use crate::limits::{DOCUMENT_MEMBERS_MAX, DOCUMENT_MEMBERS_SPARE, LINE_BYTES_MAX};
 use crate::record::Text;
 
-/// Members in the order they were sent; null is absent.
+/// An object's members in the order they were sent. Null members are omitted.
 #[derive(Debug, Default)]
 pub(crate) struct Document(pub(crate) Vec<(Text, Any)>);
 
@@ -15,12 +15,12 @@ impl Any {
         Self { text, is_string: true }
     }
 
-    /// A value that is written as JSON.
+    /// Wraps a value whose string form is valid JSON.
     pub(crate) fn json(written: impl ToString) -> Self {
         Self { text: written.to_string().into(), is_string: false }
     }
 
-    /// JSON has no word for a number that is not finite.
+    /// Wraps a float. Non-finite values become strings, because JSON cannot represent them.
     pub(crate) fn number(number: f64) -> Self {
         Self { text: format!("{number:?}").into(), is_string: !number.is_finite() }
     }
@@ -29,13 +29,13 @@ impl Any {
         !self.is_string && self.text.as_bytes().starts_with(b"{")
     }
 
-    /// Its members, where it is an object.
+    /// Parses the members, if the value is an object.
     pub(crate) fn members(&self) -> Option<Document> {
         self.is_object().then(|| Document::read(self.text.buffer())).flatten()
     }
 }
 
-/// A JSON list or object that is being written.
+/// Builds a JSON array or object.
 pub(crate) struct Nested(Vec<u8>);
 
 impl Nested {
@@ -47,7 +47,8 @@ impl Nested {
         Self(vec![b'{'])
     }
 
-    /// Adds an item, or with a name a member. One that no record could hold is cut, and its record is marked as truncated.
+    /// Appends an array item, or an object member if `name` is given. Content beyond the line size limit is dropped, and the record is
+    /// later marked as truncated.
     pub(crate) fn push(&mut self, name: Option<&Text>, value: Option<&Any>) {
         let json = &mut self.0;
         if json.len() > LINE_BYTES_MAX {
@@ -56,7 +57,7 @@ impl Nested {
         let quote = |json: &mut Vec<u8>, text: &Text| {
             let text = text.as_str();
             let text = &text[..text.ceil_char_boundary(LINE_BYTES_MAX)];
-            serde_json::to_writer(json, text).expect("memory takes every write");
+            serde_json::to_writer(json, text).expect("writing to a Vec cannot fail");
         };
         if json.len() > 1 {
             json.push(b',');
@@ -74,23 +75,23 @@ impl Nested {
 
     pub(crate) fn finish(mut self) -> Any {
         self.0.push(if self.0[0] == b'[' { b']' } else { b'}' });
-        Any { text: Text::from_utf8(self.0.into()).expect("made of texts"), is_string: false }
+        Any { text: Text::from_utf8(self.0.into()).expect("built from valid UTF-8"), is_string: false }
     }
 }
 
 impl Document {
-    /// Reads an object that takes all of these bytes, after sanitizing it if necessary.
+    /// Parses `bytes` as a single object, sanitizing it if necessary.
     pub(crate) fn read(bytes: &Bytes) -> Option<Self> {
         Self::read_exactly(bytes).or_else(|| Self::read_exactly(&sanitized(bytes)?))
     }
 
-    /// Reads an object that takes all of these bytes and is valid as it stands.
+    /// Parses `bytes` as a single object, without sanitizing it.
     pub(crate) fn read_exactly(bytes: &Bytes) -> Option<Self> {
         let (document, rest) = members::read(bytes, std::str::from_utf8(bytes).ok()?)?;
         rest.is_empty().then_some(document)
     }
 
-    /// Adds a member. Those past the bound are left out, and a record with that many is marked as truncated.
+    /// Adds a member. Members beyond the limit are dropped, and the record is later marked as truncated.
     #[inline]
     pub(crate) fn push(&mut self, name: Text, value: Option<Any>) {
         if let Some(value) = value
@@ -104,7 +105,7 @@ impl Document {
         self.0.iter().position(|(name, _)| name.as_bytes() == wanted.as_bytes())
     }
 
-    /// Takes a member away.
+    /// Removes and returns a member.
     pub(crate) fn take(&mut self, wanted: &str) -> Option<Any> {
         Some(self.0.remove(self.position(wanted)?).1)
     }
@@ -113,14 +114,14 @@ impl Document {
         self.take(wanted).map(|value| value.text)
     }
 
-    /// The object as compact JSON.
+    /// Serializes the object as compact JSON.
     pub(crate) fn to_json(&self) -> Text {
         let mut whole = Nested::object();
         self.0.iter().for_each(|(name, value)| whole.push(Some(name), Some(value)));
         whole.finish().text
     }
 
-    /// The value of a member, as text.
+    /// Returns a member's value as text.
     pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
         Some(&self.0[self.position(wanted)?].1.text)
     }

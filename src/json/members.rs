@@ -1,5 +1,5 @@
-//! Reads the members of a JSON object in one pass. Most of a log record is strings without escapes: those are found here, eight bytes at
-//! a time. `serde_json` reads every other value.
+//! A single-pass parser for the members of a JSON object. Log records consist mostly of strings without escapes, which are scanned here
+//! eight bytes at a time. Other values are left to `serde_json`.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::{Any, AnyText, Document, within};
 use crate::record::Text;
 
-/// Names that nearly every record of some protocol has. A constant is cheaper than a share in the body.
+/// Very common member names. A static string is cheaper than a reference-counted slice of the body.
 const USUAL_NAMES: [&str; 14] = [
     "@timestamp",
     "event",
@@ -26,15 +26,15 @@ const USUAL_NAMES: [&str; 14] = [
     "version",
 ];
 
-/// Without the white space of JSON at its start.
+/// Strips leading JSON whitespace.
 pub(crate) fn trimmed(json: &str) -> &str {
     &json[json.bytes().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count()..]
 }
 
-/// The bytes before the first quote, backslash or control character.
+/// Returns the number of bytes before the first quote, backslash or control character.
 fn plain_length(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;
-    // A borrow can only mark bytes behind the first one that is below.
+    // A borrow can cause false positives, but only after the first true match.
     let below = |word: u64, bound: u64| word.wrapping_sub(ONES * bound) & !word & ONES << 7;
     let equal = |word: u64, byte: u8| below(word ^ (ONES * u64::from(byte)), 1);
     let (words, rest) = bytes.as_chunks::<8>();
@@ -47,21 +47,21 @@ fn plain_length(bytes: &[u8]) -> usize {
     words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count()
 }
 
-/// What is left to read of a body.
+/// The unparsed rest of a body.
 struct Cursor<'b> {
     body: &'b Bytes,
     rest: &'b str,
 }
 
 impl<'b> Cursor<'b> {
-    /// Takes a sign with the white space around it.
+    /// Consumes a punctuation character and the whitespace around it.
     #[inline]
     fn eat(&mut self, sign: char) -> Option<()> {
         self.rest = trimmed(trimmed(self.rest).strip_prefix(sign)?);
         Some(())
     }
 
-    /// Takes a string, unless it has an escape.
+    /// Consumes a string if it has no escapes.
     fn plain(&mut self) -> Option<&'b str> {
         let open = self.rest.strip_prefix('"')?;
         let (text, end) = open.split_at(plain_length(open.as_bytes()));
@@ -76,7 +76,7 @@ impl<'b> Cursor<'b> {
         Some(value)
     }
 
-    /// Takes a string with escapes. Lines that are JSON themselves have many, so the short ones are undone here.
+    /// Consumes a string with escapes. The common two-character escapes are handled here, because lines that are themselves JSON have many.
     fn escaped(&mut self) -> Option<Text> {
         let (mut text, mut rest) = (String::with_capacity(self.rest.len().min(256)), self.rest.strip_prefix('"')?);
         loop {
@@ -115,7 +115,7 @@ impl<'b> Cursor<'b> {
     }
 }
 
-/// The object at the start of `json`, which lies in `body`, and what follows it behind white space.
+/// Parses the object at the start of `json`, which must be a slice of `body`. Also returns the remaining text, without leading whitespace.
 pub(crate) fn read<'b>(body: &'b Bytes, json: &'b str) -> Option<(Document, &'b str)> {
     let (mut cursor, mut document) = (Cursor { body, rest: json }, Document(Vec::with_capacity(8)));
     cursor.eat('{')?;
@@ -149,7 +149,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn whole_and_damaged_objects_are_read_as_serde_reads_them(mut json in object(), at in 0..200_usize, stray in r#"["\\,:{}\x0c\x1f x]?"#) {
+        fn valid_and_corrupted_objects_parse_like_serde_json(mut json in object(), at in 0..200_usize, stray in r#"["\\,:{}\x0c\x1f x]?"#) {
             json.insert_str(json.floor_char_boundary(at), &stray);
             let body = Text::from(json.as_str());
             let value = |Any { text, is_string }| if is_string { text.as_str().into() } else { serde_json::from_str(text.as_str()).unwrap() };

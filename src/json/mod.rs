@@ -1,5 +1,6 @@
-//! Pieces of JSON that readers share: text that stays in its buffer, values that are skipped, and values that are
-//! kept as text. Nesting is bounded by `JSON_DEPTH_MAX` in all of them; the forms that decoders know are shallower.
+//! JSON helpers shared by the decoders: zero-copy strings, skipping values, and capturing values as text.
+//!
+//! All of them limit nesting to `JSON_DEPTH_MAX`. The fixed structures that decoders expect are shallower than that.
 
 mod document;
 pub(crate) mod members;
@@ -18,11 +19,11 @@ pub(crate) use self::sanitize::{quote_non_finite, sanitized};
 use crate::limits::JSON_DEPTH_MAX;
 use crate::record::Text;
 
-/// A string, as a slice of the body where it has no escapes.
+/// Deserializes a string, borrowing from the body if it has no escapes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TextIn<'a> {
     pub(crate) body: &'a Bytes,
-    /// What an error says was expected.
+    /// The description used in a type mismatch error.
     pub(crate) expected: &'static str,
 }
 
@@ -50,9 +51,9 @@ impl<'de> Visitor<'de> for TextIn<'_> {
     }
 }
 
-/// Text that a deserializer borrowed from the body it was given.
+/// Converts a string borrowed from `body` into a [`Text`] that shares its buffer.
 pub(crate) fn within(body: &Bytes, text: &str) -> Text {
-    // An empty string may be borrowed from nowhere.
+    // An empty string may not point into the body.
     if text.is_empty() { Text::default() } else { Text::within(body, text) }
 }
 
@@ -60,7 +61,7 @@ fn too_deep<E: Error>() -> E {
     E::custom(format_args!("more than {JSON_DEPTH_MAX} levels of nesting"))
 }
 
-/// A value of any form that nobody wants, at a depth.
+/// Skips a value of any type. `depth` is the current nesting depth.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Skip {
     pub(crate) depth: usize,
@@ -126,16 +127,16 @@ impl<'de> Visitor<'de> for Skip {
     }
 }
 
-/// A value as text.
+/// A JSON value in text form.
 #[derive(Clone, Debug)]
 pub(crate) struct Any {
     pub(crate) text: Text,
-    /// Whether it was a string, rather than written as one.
+    /// True for a JSON string, whose `text` is unquoted. Otherwise `text` is JSON source.
     pub(crate) is_string: bool,
 }
 
-/// A value of any form as text: a string as it is, `None` for null, anything else as it is written, without white space. Numbers keep
-/// every digit.
+/// Deserializes any value as text: a string is unquoted, null becomes `None`, and anything else keeps its source without whitespace.
+/// Numbers keep every digit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AnyText<'a> {
     pub(crate) body: &'a Bytes,
@@ -151,7 +152,7 @@ impl<'de> DeserializeSeed<'de> for AnyText<'_> {
 }
 
 impl AnyText<'_> {
-    /// The text of a value that lies in the body.
+    /// Converts a raw value, which must be a slice of the body.
     pub(crate) fn of<E: Error>(self, value: &RawValue) -> Result<Option<Any>, E> {
         let written = value.get();
         let text = match written.as_bytes()[0] {
@@ -168,7 +169,7 @@ impl AnyText<'_> {
     }
 }
 
-/// What a string says, in its quotes.
+/// Removes the quotes from a JSON string and unescapes it.
 fn unquoted(string: &str) -> serde_json::Result<Cow<'_, str>> {
     if memchr::memchr(b'\\', string.as_bytes()).is_none() {
         return Ok(Cow::Borrowed(&string[1..string.len() - 1]));
@@ -176,10 +177,10 @@ fn unquoted(string: &str) -> serde_json::Result<Cow<'_, str>> {
     serde_json::from_str(string).map(Cow::Owned)
 }
 
-/// A list or an object without the white space between its parts, and without escapes that no string needs.
+/// Removes whitespace and unnecessary escapes from an array or object.
 fn compact<E: Error>(written: &str, mut depth: usize) -> Result<Cow<'_, str>, E> {
     let bytes = written.as_bytes();
-    // Most are flat, and written without white space.
+    // Fast path: most values are flat and have no whitespace.
     let is_flat = bytes[1..].iter().fold(true, |flat, byte| flat & !matches!(byte, 0..=b' ' | b'\\' | b'{' | b'['));
     if is_flat && depth < JSON_DEPTH_MAX {
         return Ok(Cow::Borrowed(written));
@@ -217,7 +218,7 @@ fn compact<E: Error>(written: &str, mut depth: usize) -> Result<Cow<'_, str>, E>
     Ok(Cow::Owned(json))
 }
 
-/// The bytes of the string that begins here, with its quotes.
+/// Returns the length of the JSON string at the start of `bytes`, including its quotes.
 fn string_length(bytes: &[u8]) -> usize {
     let mut at = 1;
     while let Some(next) = bytes.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {

@@ -1,4 +1,4 @@
-//! Turns what loggers write as JSON into valid JSON.
+//! Repairs the invalid JSON that some loggers write.
 
 use bytes::Bytes;
 
@@ -33,7 +33,7 @@ pub(crate) fn sanitized(body: &[u8]) -> Option<Bytes> {
     (sanitized.as_bytes() != body).then(|| sanitized.into())
 }
 
-/// The unit of UTF-16 that an escape such as `\ud83d` at the start of a text stands for.
+/// Parses a leading escape such as `\ud83d` into its UTF-16 code unit.
 fn unit(text: &str) -> Option<u16> {
     let digits = text.strip_prefix("\\u")?.get(..4)?;
     u16::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_are_not_finite_are_quoted_and_strings_are_left_alone() {
+    fn non_finite_numbers_are_quoted_and_strings_are_unchanged() {
         let quoted = quote_non_finite(r#"{"a":NaN,"b":[Infinity, -Infinity],"NaN":"\" NaN"}"#);
         assert_eq!(quoted.unwrap(), r#"{"a":"NaN","b":["Infinity", "-Infinity"],"NaN":"\" NaN"}"#);
         assert_eq!(quote_non_finite(r#"{"a":"NaN\"#), None);

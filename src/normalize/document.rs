@@ -1,7 +1,7 @@
-//! Turns a JSON document, or a map like it, into a record: one member is the text, one the time, and the others are fields.
+//! Converts a JSON document or similar map into a record: one member is the message, one is the timestamp, and the rest are fields.
 //!
-//! Members of inner objects become fields with dotted names. A document without a text, or with more than a record has room for in its
-//! fields, is stored whole as the text. So no member is lost, unless that text would be too long as well: see `repair.rs`.
+//! Members of nested objects become fields with dotted names. If a document has no message or exceeds the field limits, the whole document
+//! is stored as the line. No member is lost, unless that line would also be too long (see `repair.rs`).
 
 use bytes::Bytes;
 
@@ -15,11 +15,11 @@ use crate::limits::{
 use crate::record::Text;
 use crate::time::{Moment, Time};
 
-/// Fields of a document, and their bytes. Its protocol and normalization add a few more.
+/// The limits on the number and size of a document's fields. They leave space for fields added by the protocol and by normalization.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 8;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - (4 << 10);
 
-/// What the name of a member says that it is. Among several, the lowest rank wins, and then the first.
+/// The role that a member's name suggests, with a rank. The lowest rank wins, and the first member breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Time(u8),
@@ -27,7 +27,7 @@ pub(crate) enum Role {
     Other,
 }
 
-/// Names from this rank on often mean something other than the time of the record.
+/// Names with this rank or higher often mean something other than the record's timestamp.
 const VAGUE_TIME: u8 = 2;
 
 pub(crate) fn role(name: &[u8]) -> Role {
@@ -63,11 +63,11 @@ pub(crate) fn role(name: &[u8]) -> Role {
     }
 }
 
-/// Which members of a document are its text and its time.
+/// The positions of a document's message and timestamp members.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Layout {
     pub(crate) text_at: Option<usize>,
-    /// `None` if the member that has the time stays a field.
+    /// `None` if the timestamp member is kept as a field.
     pub(crate) time_at: Option<usize>,
     pub(crate) time: Time,
 }
@@ -79,7 +79,7 @@ impl Layout {
             match role(name.as_bytes()) {
                 Role::Time(rank) if rank < time_rank => {
                     let time = time_of_value(value.text.as_str(), moment);
-                    // A small number under `time` is a duration, so nothing is wrong with it.
+                    // A small number named `time` is a duration, not an invalid timestamp.
                     let is_duration = || time == Time::Absent && name.as_bytes().eq_ignore_ascii_case(b"time");
                     if time.is_readable() {
                         (layout.time, layout.time_at, time_rank) = (time, Some(at), rank);
@@ -87,19 +87,19 @@ impl Layout {
                         layout.time = Time::Invalid;
                     }
                 }
-                // What is called a message is one, whatever its type. An empty text counts only if there is no other.
+                // A member named like a message is used whatever its type. An empty one is used only if there is no other.
                 Role::Text(rank) if (rank == 0 || value.is_string) && (value.text.is_empty(), rank) < text_rank => {
                     (layout.text_at, text_rank) = (Some(at), (value.text.is_empty(), rank));
                 }
                 Role::Time(_) | Role::Text(_) | Role::Other => {}
             }
         }
-        // The original of a date with two meanings must survive if its order is never decided.
+        // Keep an ambiguous date as a field, in case its day/month order is never determined.
         layout.time_at = layout.time_at.filter(|_| layout.time.nanos().is_some());
         layout
     }
 
-    /// Falls back on an explicit timestamp, however implausible it is.
+    /// Falls back to an explicit timestamp, even an implausible one.
     fn or_explicit_time(self, document: &Document, moment: &Moment) -> Self {
         let explicit = |(at, (name, value)): (usize, &(Text, Any))| {
             let is_explicit = matches!(role(name.as_bytes()), Role::Time(..VAGUE_TIME)) && name.as_bytes() != b"time";
@@ -110,7 +110,7 @@ impl Layout {
     }
 }
 
-/// Adds a field, or the members of an object as long as they fit beside `later` other fields.
+/// Adds a field. An object is flattened into its members if they fit, leaving space for `later` more fields.
 fn flatten(fields: &mut Pairs, name: Text, value: Any, later: usize) {
     let fits = |inner: &Document| {
         let named = inner.0.iter().all(|(member, _)| name.len() + member.len() < LABEL_NAME_BYTES_MAX);
@@ -125,7 +125,7 @@ fn flatten(fields: &mut Pairs, name: Text, value: Any, later: usize) {
 
 /// Adds all members of a document to the fields of a record.
 pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
-    // The level comes on top.
+    // Reserve one more for the level.
     fields.reserve_exact(document.0.len() + 1);
     for (later, (name, value)) in (0..document.0.len()).rev().zip(document.0) {
         flatten(fields, name, value, later);
@@ -133,21 +133,22 @@ pub(crate) fn flatten_into(document: Document, fields: &mut Pairs) {
 }
 
 impl RawRecord {
-    /// The record of a document. `time` is what its protocol says beside it; a timestamp within it then stays a field.
+    /// Converts a document into a record. `time` is a timestamp supplied by the protocol; if it is set, the document's own timestamp stays
+    /// a field.
     pub(crate) fn of_document(document: Document, time: Option<i64>, moment: &Moment) -> Self {
         let layout = Layout::of(&document, moment);
         let layout = time.map_or(layout, |nanos| Layout { time: Time::At(nanos), time_at: None, ..layout });
         Self::of_layout(document, layout, None)
     }
 
-    /// The record of a document whose text is the member of this name.
+    /// Converts a document into a record, using the member `name` as the line.
     pub(crate) fn of_member(document: Document, name: &str, time: Option<i64>) -> Self {
         let layout = Layout { text_at: document.position(name), time_at: None, time: time.into() };
         Self::of_layout(document, layout, None)
     }
 
-    /// The record of a document on `/api/v1/records`. That route promises its timestamps, inner objects as JSON fields, and a refusal
-    /// of too many fields. So the members of inner objects are only added, as far as there is room.
+    /// Converts a document sent to `/api/v1/records`. That API guarantees to keep explicit timestamps, store nested objects as JSON fields,
+    /// and reject records with too many fields. Flattened members are therefore only added as extra fields, and only if they fit.
     pub(crate) fn of_explicit(document: Document, layout: Layout, source: &Bytes, moment: &Moment) -> Self {
         let layout @ Layout { text_at, time_at, time } = layout.or_explicit_time(&document, moment);
         if text_at.is_none() {
@@ -172,13 +173,13 @@ impl RawRecord {
         };
         if !inner.is_empty() && has_room() {
             inner.retain(|field| !record.fields.contains(field));
-            // They come first, so that they take no name from the sender's own fields.
+            // Insert them first, so that the sender's own fields win name collisions.
             record.fields.splice(..0, inner);
         }
         record
     }
 
-    /// The record of a document with this layout. `source` is its JSON text, if it was read from one.
+    /// Converts a document into a record using `layout`. `source` is the original JSON text, if there is one.
     pub(crate) fn of_layout(mut document: Document, layout: Layout, source: Option<&Bytes>) -> Self {
         let Layout { text_at, time_at, time } = layout;
         let (mut record, members) = (Self { time, ..Self::default() }, &document.0);

@@ -1,7 +1,8 @@
-//! Recognizes the record of a Kubernetes pod under the names that each agent uses, and adds one set of names for all of them.
+//! Recognizes Kubernetes pod metadata under each log agent's field names, and adds a common set of names.
 //!
-//! Those are the names that Loki's agents send: the labels `namespace` and `container`, and the fields `pod` and `node_name`. Pods are
-//! replaced often, so their names must not make streams. The agent's own names stay, because queries use them.
+//! The common names are those that Loki's agents use: the labels `namespace` and `container`, and the fields `pod` and `node_name`. The pod
+//! name is not a label, because pods are replaced often and each would create a stream. The agent's own names are kept, because queries use
+//! them.
 
 use super::{RawRecord, fits_a_label, is_named};
 use crate::record::Text;
@@ -18,10 +19,10 @@ const POD: [&str; 2] = ["kubernetes_pod_name", "k8s_pod_name"];
 const CONTAINER: [&str; 3] = ["kubernetes_container_name", "k8s_container_name", "kube_container_name"];
 const NODE: [&str; 5] =
     ["kubernetes_host", "kubernetes_pod_node_name", "kubernetes_node_name", "k8s_node_name", "kube_node"];
-/// Fields that can hold the path of a container's log file. Fluent's tag is that path with dots for slashes.
+/// Fields that can hold the path of a container's log file. A Fluent tag is that path with dots instead of slashes.
 const PATH: [&str; 5] = ["full_tag", "log.file.path", "file", "filename", "source"];
 
-/// Whether a record with a field of this name is worth a closer look.
+/// Returns true if a field with this name may hold pod metadata.
 pub(super) fn is_clue(name: &[u8]) -> bool {
     matches!(name, [b'k', b'u', b'b', b'e', ..] | [b'k', b'8', b's', ..] | b"pod")
         || PATH.iter().any(|path| path.as_bytes() == name)
@@ -35,15 +36,15 @@ pub(super) struct Pod {
     node: Option<Text>,
 }
 
-/// Splits a path or a tag after the directory of container logs, and tells whether that is `pods` rather than `containers`.
+/// Splits a path or tag after the container log directory. The flag is true for `pods` and false for `containers`.
 fn split_path(path: &str) -> Option<(&str, &str, bool)> {
     let at = ["var/log/", "var.log."].iter().find_map(|root| Some(path.find(root)? + root.len()))?;
     let (directory, rest) = path[at..].split_once(['/', '.'])?;
     matches!(directory, "pods" | "containers").then(|| (&path[..at + directory.len()], rest, directory == "pods"))
 }
 
-/// The part of a Fluent tag that stays the same when a container is replaced. `container_id` is that of Docker's log driver, whose
-/// default tag is the start of it.
+/// Returns the part of a Fluent tag that does not change when a container is replaced. `container_id` comes from Docker's log driver, whose
+/// default tag is a prefix of that ID.
 pub(crate) fn stable_tag<'t>(tag: &'t str, container_id: Option<&str>) -> &'t str {
     if let Some((prefix, _, _)) = split_path(tag).filter(|(_, rest, _)| rest.contains('_')) {
         return prefix;
@@ -59,8 +60,8 @@ pub(crate) fn stable_tag<'t>(tag: &'t str, container_id: Option<&str>) -> &'t st
 
 impl Pod {
     pub(super) fn of_fields(record: &RawRecord) -> Option<Self> {
-        // An application can log such names too, so the order decides: a label of the resource, then the first name of each list. An
-        // agent adds its metadata after the application's, so among equal names the last wins.
+        // Applications can log these names too, so precedence matters: resource labels first, then the names in list order. Among equal
+        // names the last wins, because agents append their metadata after the application's.
         let candidates: Vec<_> =
             record.members().filter(|(name, value)| name.as_bytes().starts_with(b"k") && fits_a_label(value)).collect();
         let find = |known: &[&str]| {
@@ -74,7 +75,7 @@ impl Pod {
         let any = |names: &[&str]| names.iter().find_map(|name| record.get(name)).cloned();
         if pod.namespace.is_none() && pod.container.is_none() {
             let of_path = PATH.iter().find_map(|name| Self::of_path(record.get(name)?));
-            // Applications use these plain names too, so they count only together.
+            // Applications use these generic names too, so all three must be present.
             let plain = || {
                 let (namespace, name) = (any(&["namespace"])?, any(&["pod"])?);
                 let container = Some(any(&["container", "container_name"])?);
@@ -85,7 +86,7 @@ impl Pod {
         Some(Self { name: pod.name.or_else(|| any(&["pod_name"])), ..pod })
     }
 
-    /// Reads `/var/log/containers/POD_NAMESPACE_CONTAINER-ID.log` or `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/0.log`.
+    /// Parses `/var/log/containers/POD_NAMESPACE_CONTAINER-ID.log` or `/var/log/pods/NAMESPACE_POD_UID/CONTAINER/0.log`.
     pub(super) fn of_path(path: &Text) -> Option<Self> {
         let (_, rest, is_in_pods) = split_path(path.as_str())?;
         let mut parts = rest.splitn(3, '_');
@@ -109,7 +110,7 @@ impl Pod {
             let Some(value) = value.filter(|_| !record.has_label(name)) else { continue };
             match record.fields.iter_mut().find(|(has, _)| has.as_bytes() == name.as_bytes()) {
                 Some((_, same)) if *same == value => continue,
-                // A query shows the application's own field under this name if the pod comes as a label, as on Loki's push.
+                // Rename the application's field as queries would if the pod were a label, as it is in a Loki push.
                 Some((own, _)) => *own = format!("{name}_extracted").into(),
                 None => {}
             }

@@ -1,4 +1,4 @@
-//! Decides the labels of a record: its service, its host, its pod, and the fields that its source promotes.
+//! Determines a record's labels: its service, host and pod, and the fields that its source promotes to labels.
 
 use super::kubernetes::{self, Pod};
 use super::{Normalizer, RawRecord, fits_a_label};
@@ -9,7 +9,7 @@ use crate::record::Text;
 pub(crate) const SERVICE_NAME: &str = "service_name";
 const HOST: &str = "host";
 
-/// The labels from which `service_name` is taken, best first. This is Loki's list.
+/// The labels that `service_name` is derived from, in order of preference. This is Loki's list.
 pub const SERVICE_LABELS: [&str; 14] = [
     SERVICE_NAME,
     "service",
@@ -27,24 +27,24 @@ pub const SERVICE_LABELS: [&str; 14] = [
     "k8s_job_name",
 ];
 
-/// What OpenTelemetry's SDKs call a service that has no name, and so do we.
+/// The default service name, as in OpenTelemetry's SDKs.
 const UNKNOWN_SERVICE: &str = "unknown_service";
 
-/// The service of a stream with these labels.
+/// Derives the service name from a stream's labels.
 pub(crate) fn service_of_labels<'l>(labels: impl Iterator<Item = (&'l str, &'l str)> + Clone) -> &'l str {
     let named = SERVICE_LABELS.iter().find_map(|known| labels.clone().find(|(name, _)| name == known));
     named.map_or(UNKNOWN_SERVICE, |(_, service)| service)
 }
 
-/// Fields that name the service, best first. The first two only become the label; the others also stay fields.
+/// Fields that name the service, in order of preference. The first two are moved into the label; the others are also kept as fields.
 const SERVICE_FIELDS: [&str; 7] =
     [SERVICE_NAME, "service.name", "service", "app", "application", "app_name", "container_name"];
 const CONTAINER_RANK: usize = 6;
 
-/// What one pass over the fields of a record finds.
+/// Label candidates found in a single pass over a record's fields.
 #[derive(Default)]
 struct Clues {
-    /// The best of `SERVICE_FIELDS`.
+    /// The lowest index in `SERVICE_FIELDS` that is present.
     service_rank: Option<usize>,
     has_host: bool,
     may_be_of_a_pod: bool,
@@ -80,7 +80,7 @@ impl Clues {
     }
 }
 
-/// Whether a value can name something. A list, or an object that was too large to flatten, cannot.
+/// Returns true if a value is usable as a name. An array or an unflattened object is not.
 fn is_name(value: &Text) -> bool {
     fits_a_label(value) && !matches!(value.as_bytes(), [b'{', .., b'}'] | [b'[', b'"' | b'{', .., b']'])
 }
@@ -89,7 +89,8 @@ fn is_word(value: &Text) -> bool {
     is_name(value) && value.as_str().parse::<f64>().is_err()
 }
 
-/// Whether a host name is that of a container, or of a pod of a deployment. It would make a new stream at every start.
+/// Returns true if a host name looks like a container ID or a Deployment's pod name. As a label, it would create a new stream on every
+/// restart.
 fn is_generated(host: &str) -> bool {
     let is_random = |part: &str| part.bytes().all(|byte| b"bcdfghjklmnpqrstvwxz2456789".contains(&byte));
     let mut parts = host.rsplit('-');
@@ -99,7 +100,7 @@ fn is_generated(host: &str) -> bool {
 }
 
 impl RawRecord {
-    /// Adds a label unless the record has it.
+    /// Adds a label unless it already exists or the value is invalid. Returns true if it was added.
     pub(super) fn add_label(&mut self, name: &'static str, value: &Text) -> bool {
         let fits = !self.has_label(name) && fits_a_label(value);
         if fits {
@@ -108,7 +109,7 @@ impl RawRecord {
         fits
     }
 
-    /// Turns a field into a label if its value is a word.
+    /// Turns a field into a label if its value is a non-numeric name.
     fn move_to_labels(&mut self, name: &'static str) {
         let word = self.members().find(|(has, value)| has.as_bytes() == name.as_bytes() && is_word(value));
         if let Some((_, value)) = word.cloned()
@@ -133,7 +134,7 @@ impl RawRecord {
             return self.take(wanted);
         }
         let (_, value) = self.members().find(|(name, value)| name.as_bytes() == wanted.as_bytes() && is_name(value))?;
-        // Docker writes a slash before the name of a container.
+        // Docker prefixes container names with a slash.
         Some(value.as_str().strip_prefix('/').map_or_else(|| value.clone(), Text::from))
     }
 }
@@ -156,7 +157,7 @@ impl Normalizer {
         if let Some(pod) = pod {
             pod.add_to(record);
         }
-        // A label that was added must not get the record refused. `millpond send` makes room later, when it knows its own labels.
+        // Added labels must not cause the record to be rejected. `millpond send` enforces the limit later, once it knows its own labels.
         if record.labels.len() > labels_max && !self.source.is_file {
             record.fields.extend(record.labels.drain(labels_max..));
         }
@@ -171,7 +172,7 @@ impl Normalizer {
         record.service = service.filter(fits_a_label);
     }
 
-    /// The service of a record, unless one of its labels is to name it.
+    /// Returns the record's service, or `None` if one of its labels should provide it.
     fn service(&self, record: &mut RawRecord, rank: Option<usize>, pod: Option<&Pod>) -> Option<Text> {
         let container = pod.and_then(|pod| pod.container.clone());
         if container.is_some() {

@@ -1,18 +1,18 @@
-//! The normalization stage, which every protocol and the file reader share.
+//! The normalization stage, shared by all protocols and the file reader.
 //!
-//! A decoder only extracts values into a [`RawRecord`]. This module decides what they mean:
+//! A decoder only extracts values into a [`RawRecord`]. This module interprets them:
 //!
-//! | file | decides |
+//! | file | determines |
 //! |---|---|
-//! | `document.rs` | which member of a JSON document is the text and which the time, and how nested members are named |
+//! | `document.rs` | which members of a JSON document are the message and the timestamp, and how nested members are named |
 //! | `time.rs` | whether a timestamp is plausible |
-//! | `labels.rs`, `kubernetes.rs` | the service, the host, the pod, and which other fields become labels |
-//! | `level/` | the level |
-//! | `names.rs` | the names of fields that would hide each other |
-//! | `repair.rs` | what happens to a record that breaks a limit |
+//! | `labels.rs`, `kubernetes.rs` | the service, host and pod, and which other fields become labels |
+//! | `level/` | the log level |
+//! | `names.rs` | new names for fields whose names collide |
+//! | `repair.rs` | how a record that exceeds a limit is repaired |
 //!
-//! [`Normalizer::normalize`] runs where a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
-//! every record, including those of Loki's push, whose sender has chosen the time and the labels itself.
+//! [`Normalizer::normalize`] runs wherever a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
+//! every record. That includes Loki pushes, whose sender chooses the timestamp and labels itself.
 
 mod document;
 mod kubernetes;
@@ -39,27 +39,28 @@ use crate::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use crate::record::{Record, Text};
 use crate::time::{DateOrder, Moment, Time};
 
-/// Names with their values.
+/// A list of names and values.
 pub type Pairs = Vec<(Text, Text)>;
 
-/// One record as a decoder or the file reader extracted it.
+/// A record as extracted by a decoder or the file reader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RawRecord {
-    /// If it is invalid, the original is among the fields or in the text.
+    /// If the timestamp is invalid, the original is kept in the fields or the text.
     pub time: Time,
-    /// It may be longer than a line may be.
+    /// The log line. It may still exceed the line size limit.
     pub text: Text,
     /// The labels that the protocol defines.
     pub labels: Pairs,
-    /// If two have the same name, the later one keeps it.
+    /// If two fields have the same name, the later one keeps it.
     pub fields: Pairs,
-    /// The members of a document that is stored whole as the text. They are only searched for labels and the level.
+    /// The members of a document that is stored whole as the line. They are only used to find labels and the level.
     pub in_text: Pairs,
-    /// The service, unless the record names one. After normalization: the value of `service_name`, unless a label is to name it.
+    /// The default service, used unless the record names one. After normalization, the value for `service_name`, or `None` if a label
+    /// provides it.
     pub service: Option<Text>,
-    /// The level, if the protocol states it outside the fields.
+    /// The log level, if the protocol carries it outside the fields.
     pub(crate) level: Option<Level>,
-    /// How the decoder has changed the record already.
+    /// A repair that the decoder has already applied.
     pub(crate) repair: Option<Repair>,
 }
 
@@ -67,21 +68,21 @@ fn fits_a_label(value: &Text) -> bool {
     (1..=LABEL_VALUE_BYTES_MAX).contains(&value.len())
 }
 
-/// Whether a query finds `name` by `wanted`: there, every punctuation mark is an underscore.
+/// Returns true if `name` equals `wanted` as queries see it, with every punctuation character replaced by an underscore.
 fn is_named(name: &Text, wanted: &str) -> bool {
     let same = |(one, other): (&u8, u8)| *one == other || other == b'_' && !one.is_ascii_alphanumeric();
     name.len() == wanted.len() && name.as_bytes().iter().zip(wanted.bytes()).all(same)
 }
 
 impl RawRecord {
-    /// A message that does not have the form of its protocol, kept as text.
+    /// Creates a plain text record from a message that is not valid in its protocol.
     pub(crate) fn unreadable(text: Text, why: impl ToString) -> Self {
         let mut record = Self { text, repair: Some(Repair::Unreadable), ..Self::default() };
         record.field(repair::UNREADABLE, Some(why.to_string().into()));
         record
     }
 
-    /// Keeps a timestamp that cannot be used as a field.
+    /// Marks the timestamp as invalid and keeps the original in a field.
     pub(crate) fn invalid_time(&mut self, written: Text) {
         self.time = Time::Invalid;
         self.fields.push((ORIGINAL_TIMESTAMP, written));
@@ -97,7 +98,7 @@ impl RawRecord {
         }
     }
 
-    /// Adds a label. A value that is too long for one becomes a field.
+    /// Adds a label, or a field if the value is too long for a label.
     #[inline]
     pub(crate) fn label(&mut self, name: &'static str, value: Option<Text>) {
         match value {
@@ -106,13 +107,13 @@ impl RawRecord {
         }
     }
 
-    /// Finds a field whose value can be a label.
+    /// Returns the value of a field, if it is valid as a label value.
     pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
         let mut members = self.members();
         members.find(|(name, value)| is_named(name, wanted) && fits_a_label(value)).map(|(_, value)| value)
     }
 
-    /// Removes and returns a field whose value can be a label.
+    /// Removes and returns the value of a field, if it is valid as a label value.
     pub(crate) fn take(&mut self, wanted: &str) -> Option<Text> {
         [&mut self.fields, &mut self.in_text].into_iter().find_map(|fields| {
             let at = fields.iter().position(|(name, value)| is_named(name, wanted) && fits_a_label(value))?;
@@ -128,40 +129,41 @@ impl RawRecord {
         self.labels.iter().any(|(name, _)| name.as_bytes() == wanted.as_bytes())
     }
 
-    /// The bytes of its text, labels and fields.
+    /// Returns the total size of the text, labels and fields.
     pub(crate) fn bytes(&self) -> usize {
         let pairs = self.labels.iter().chain(self.members());
         self.text.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>()
     }
 
-    /// The field `detected_level`, if normalization had to decide the level. Otherwise [`finish`] finds it in the stored record.
+    /// Returns the `detected_level` field if the level is already determined. Otherwise [`finish`] derives it from the stored record.
     pub fn level_field(&self) -> Option<(Text, Text)> {
         let level = self.level.filter(|_| self.fields.iter().all(|(name, _)| *name != DETECTED_LEVEL))?;
         Some((DETECTED_LEVEL, level.text()))
     }
 }
 
-/// What is known about the source of some records.
+/// Normalization settings for one source of records.
 #[derive(Clone, Debug, Default)]
 pub struct Source {
     /// The fields that become labels.
     pub labels: Vec<String>,
-    /// The host of records that name none.
+    /// The default host, for records that do not name one.
     pub host: Option<Text>,
-    /// The file that the records come from, which may name a pod.
+    /// The path of the source file, which may identify a Kubernetes pod.
     pub path: Option<Text>,
-    /// Whether `millpond send` reads it. The field `level` then becomes a label, and the order of a date is never guessed.
+    /// Whether the source is a file read by `millpond send`. If so, the `level` field becomes a label, and day/month order is never
+    /// guessed.
     pub is_file: bool,
     /// Whether timestamps are replaced by the time of arrival.
     pub arrival_time: bool,
-    /// Whether the sender chooses timestamps and labels itself, as on `/api/v1/records`. Its choices are then kept.
+    /// Whether the sender chooses timestamps and labels itself, as on `/api/v1/records`. They are then left unchanged.
     pub is_explicit: bool,
 }
 
 /// Normalizes the records of one source.
 #[derive(Clone, Debug)]
 pub struct Normalizer {
-    /// The current time and the source's zone.
+    /// The current time and the source's time zone.
     pub moment: Moment,
     /// The order of day and month in the source's dates, if it is known.
     pub date_order: Option<DateOrder>,
@@ -171,16 +173,15 @@ pub struct Normalizer {
 }
 
 impl Normalizer {
-    /// Creates one for a source.
     pub fn new(moment: Moment, source: Source) -> Self {
         let promoted = source.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect();
         Self { moment, date_order: None, source, promoted }
     }
 
-    /// Decides the time, the labels and the service of a record. Afterwards its time is absent, invalid or [`Time::At`].
+    /// Determines the timestamp, labels and service of a record. Afterwards its time is absent, invalid or [`Time::At`].
     pub fn normalize(&self, record: &mut RawRecord) {
         self.decide_time(record);
-        // `finish` sees only the stored fields, and cannot tell which labels were fields.
+        // Find the level first, because `finish` sees only the stored fields and cannot tell which labels used to be fields.
         let may_lose_fields = !record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file;
         let is_open = record.level.is_none() && may_lose_fields;
         let stated = is_open.then(|| level::stated(record.members(), record.text.as_bytes())).flatten();
@@ -195,8 +196,8 @@ impl Normalizer {
     }
 }
 
-/// Completes a record that is about to be stored: adds `detected_level`, and makes the names of its fields distinct. `of_stream` is the
-/// level that its labels state. Returns whether a field was renamed or removed.
+/// Finalizes a record for storage: adds `detected_level` and makes its field names unique. `of_stream` is the level from the stream's
+/// labels. Returns true if a field was renamed or removed.
 pub(crate) fn finish(record: &mut Record, of_stream: Option<Level>) -> bool {
     level::add(record, of_stream);
     names::make_distinct(&mut record.metadata)

@@ -1,7 +1,7 @@
-//! Makes the field names of a record distinct. Queries write `_` for every character but ASCII letters and digits, so `db.name` and
-//! `db_name` are one name there, and only one of the two values could be seen.
+//! Makes the field names of a record unique. Queries replace every character other than ASCII letters and digits with `_`, so `db.name` and
+//! `db_name` collide and only one value would be visible.
 //!
-//! The last field keeps the name, and the others get `_2`, `_3` and so on. A field that repeats both name and value is removed.
+//! The last field keeps the name, and the others get the suffixes `_2`, `_3` and so on. Exact duplicates of name and value are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +10,19 @@ use crate::label::label_name;
 use crate::limits::LABEL_NAME_BYTES_MAX;
 use crate::record::Text;
 
-/// Room for the suffix of a name.
+/// Bytes reserved for a name's suffix.
 const SUFFIX_BYTES: usize = 8;
 
 fn folded(byte: u8) -> u8 {
     if byte.is_ascii_alphanumeric() { byte } else { b'_' }
 }
 
-/// A quick test that has no false negatives. It runs for every record, and compares two names only if their hashes are equal.
+/// A fast collision check without false negatives. It runs for every record, so it compares two names only if their hashes match.
 fn may_collide(fields: &Pairs) -> bool {
     let mut seen = [0_u64; 4];
     fields.iter().enumerate().any(|(at, (name, _))| {
         let name = name.as_bytes();
-        // A query name has another length than these.
+        // These names change length when converted to query names, so the hash does not apply.
         let (Some(first), Some(last), true) = (name.first(), name.last(), name.is_ascii()) else { return true };
         let hash = name.len() * 37 + usize::from(folded(*first)) * 11 + usize::from(folded(*last));
         let (word, bit) = (&mut seen[hash / 64 % 4], 1 << (hash % 64));
@@ -34,7 +34,7 @@ fn may_collide(fields: &Pairs) -> bool {
     })
 }
 
-/// Returns whether a field was renamed or removed.
+/// Renames colliding fields. Returns true if a field was renamed or removed.
 pub(super) fn make_distinct(fields: &mut Pairs) -> bool {
     if fields.len() < 2 || !may_collide(fields) {
         return false;
@@ -83,7 +83,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn every_value_is_found_under_a_name_of_its_own(names in prop::collection::vec("[a2._@яж]{1,3}", 0..8)) {
+        fn all_field_names_are_unique_in_queries(names in prop::collection::vec("[a2._@яж]{1,3}", 0..8)) {
             let mut fields: Pairs = names.iter().zip(0..).map(|(name, at): (_, u8)| (name.as_str().into(), at.to_string().into())).collect();
             make_distinct(&mut fields);
             let shown: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();

@@ -1,7 +1,7 @@
-//! Repairs a record that breaks a limit, for senders that cannot act on a rejection.
+//! Repairs records that exceed a limit, for senders that cannot handle a rejection.
 //!
-//! Fields that do not fit move into the line, which becomes a JSON object, so nothing is lost. Only if that line would be too long is
-//! anything truncated, and the field [`TRUNCATED`] then names what was cut.
+//! Fields that do not fit are moved into the line, which becomes a JSON object, so nothing is lost. Data is truncated only if that line
+//! would be too long, and the [`TRUNCATED`] field then lists what was truncated.
 
 use super::level::DETECTED_LEVEL;
 use crate::json::{Any, Nested};
@@ -10,16 +10,16 @@ use crate::limits::{
 };
 use crate::record::Text;
 
-/// The field that lists what was cut: `line`, and the names of fields.
+/// The field that lists what was truncated: `line` and field names.
 pub const TRUNCATED: Text = Text::from_static("truncated");
-/// The field that keeps a timestamp which was replaced by the time of arrival.
+/// The field that keeps the original timestamp if it was replaced by the arrival time.
 pub const ORIGINAL_TIMESTAMP: Text = Text::from_static("original_timestamp");
-/// The field that says why a message was stored as plain text.
+/// The field that explains why a message was stored as plain text.
 pub(super) const UNREADABLE: &str = "unreadable";
-/// The field that holds, as JSON, the fields of a truncated record that have no slot of their own.
+/// The field that holds, as JSON, the remaining fields of a truncated record that has too many.
 const OTHER_FIELDS: Text = Text::from_static("other_fields");
 
-/// A repaired record leaves room for the fields above and for `detected_level`.
+/// The limits for a repaired record, which leave space for the fields above and `detected_level`.
 const FIELDS_MAX: usize = METADATA_FIELDS_MAX - 4;
 const BYTES_MAX: usize = METADATA_BYTES_MAX - 3 * LABEL_NAME_BYTES_MAX;
 
@@ -28,20 +28,20 @@ type Field = (Text, Text);
 /// How a record was changed so that it could be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repair {
-    /// Its timestamp was too far ahead, and it got the time of arrival.
+    /// The timestamp was too far in the future and was replaced by the arrival time.
     TimestampTooNew,
-    /// Its timestamp could not be read, and it got the time of arrival.
+    /// The timestamp was invalid and was replaced by the arrival time.
     InvalidTimestamp,
-    /// Some of its fields were moved into its line.
+    /// Some fields were moved into the line.
     FieldsMoved,
-    /// Its line or a field was cut.
+    /// The line or a field was truncated.
     Truncated,
-    /// It did not have the form of its protocol, and was stored as text.
+    /// The message was not valid in its protocol and was stored as plain text.
     Unreadable,
 }
 
 impl Repair {
-    /// Its value of the label `reason` in metrics.
+    /// Returns the value for the `reason` metric label.
     pub fn metric(self) -> &'static str {
         match self {
             Self::TimestampTooNew => "timestamp_too_new",
@@ -61,7 +61,7 @@ fn has_valid_name((name, _): &Field) -> bool {
     (1..=LABEL_NAME_BYTES_MAX).contains(&name.len())
 }
 
-/// Brings a record within the limits on its line and its fields. Returns `None` if it was within them already.
+/// Repairs a record to fit the line and field limits. Returns `None` if it already fits.
 pub fn fit(line: &mut Text, fields: &mut Vec<Field>) -> Option<Repair> {
     let fields_fit = fields.len() <= METADATA_FIELDS_MAX
         && fields.iter().all(has_valid_name)
@@ -69,7 +69,7 @@ pub fn fit(line: &mut Text, fields: &mut Vec<Field>) -> Option<Repair> {
     if fields_fit && line.len() <= LINE_BYTES_MAX {
         return None;
     }
-    // Decoders stop collecting members just past this bound, so some may be missing.
+    // Decoders stop collecting members just past this limit, so some may be missing.
     let is_incomplete = fields.len() >= DOCUMENT_MEMBERS_MAX;
     let excess = take_excess(fields);
     if line.len() <= LINE_BYTES_MAX && !is_incomplete {
@@ -112,7 +112,7 @@ fn take_excess(fields: &mut Vec<Field>) -> Vec<Field> {
     fields.extract_if(.., |_| stays.next() == Some(false)).collect()
 }
 
-/// Adds the excess back, each field with an equal share of the bytes that are left. Returns the names of those that were cut.
+/// Adds the excess fields back, truncating each to an equal share of the remaining bytes. Returns the names of the truncated ones.
 fn add_truncated(fields: &mut Vec<Field>, mut excess: Vec<Field>) -> Vec<Text> {
     let mut left = BYTES_MAX - fields.iter().map(size).sum::<usize>();
     let mut slots = FIELDS_MAX - fields.len();
@@ -127,7 +127,7 @@ fn add_truncated(fields: &mut Vec<Field>, mut excess: Vec<Field>) -> Vec<Text> {
     if !excess.is_empty() {
         added.push((OTHER_FIELDS, object(excess.iter())));
     }
-    // Smaller values go first, so that larger ones get what they leave of their share.
+    // Handle smaller values first, so that larger ones get their unused share.
     added.sort_by_key(|(_, value)| value.len());
     let mut cut = Vec::new();
     for (sharing, (name, mut value)) in (1..=added.len()).rev().zip(added) {
@@ -146,7 +146,7 @@ fn object<'f>(fields: impl Iterator<Item = &'f Field>) -> Text {
     object.finish().text
 }
 
-/// Cuts a text at a character boundary. Returns whether it was too long.
+/// Truncates text at a character boundary. Returns true if it was too long.
 fn truncate(text: &mut Text, bytes_max: usize) -> bool {
     let is_too_long = text.len() > bytes_max;
     if is_too_long {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_nowhere_is_cut_and_named() {
+    fn oversized_line_and_field_are_truncated_and_listed() {
         let long = "ü".repeat(LINE_BYTES_MAX);
         let (repair, line, fields) = fitted(&format!("x{long}"), &[("stack", &long), ("user", "7")]);
         assert_eq!((repair, line.len()), (Some(Repair::Truncated), LINE_BYTES_MAX - 1));
@@ -191,7 +191,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn every_record_fits_afterwards_and_is_whole_unless_it_is_marked(
+        fn repaired_record_fits_and_loses_data_only_if_marked_truncated(
             line in prop_oneof![0..99_usize, 250_000..270_000_usize],
             sizes in prop::collection::vec(
                 (prop_oneof![20 => 1..9_usize, 1 => 0..1_200_usize], prop_oneof![90 => 0..600_usize, 1 => 0..300_000_usize]),

@@ -46,7 +46,7 @@ fn a_timestamp_in_too_large_a_unit_is_corrected_if_that_makes_it_recent() {
 }
 
 #[test]
-fn the_time_of_arrival_keeps_the_original_as_a_field() {
+fn arrival_time_mode_keeps_the_original_timestamp_as_a_field() {
     let record = normalized_by(Source { arrival_time: true, ..Source::default() }, r#"{"msg":"x","ts":1500000000}"#);
     assert_eq!(
         (record.time, shown(&record.fields).as_str()),
@@ -55,7 +55,7 @@ fn the_time_of_arrival_keeps_the_original_as_a_field() {
 }
 
 #[test]
-fn the_host_is_a_label_as_text_or_as_an_object_unless_it_changes_at_every_start() {
+fn host_string_or_object_becomes_a_label_unless_it_is_generated() {
     for (host, labels) in [
         (r#""web-1""#, "host=web-1"),
         (r#"{"name":"web-1","ip":"10.0.0.1"}"#, "host=web-1"),
@@ -70,7 +70,7 @@ fn the_host_is_a_label_as_text_or_as_an_object_unless_it_changes_at_every_start(
 }
 
 #[test]
-fn a_pod_is_named_by_its_container_unless_the_record_names_a_service() {
+fn service_defaults_to_the_container_name_for_a_pod() {
     let pod = r#""kubernetes":{"namespace_name":"prod","pod_name":"shop-1","container_name":"web"}"#;
     let record = normalized(&format!(r#"{{"msg":"x","pod":"other",{pod}}}"#));
     assert_eq!((record.service, shown(&record.labels).as_str()), (Some("web".into()), "namespace=prod container=web"));
@@ -86,7 +86,7 @@ fn a_pod_is_named_by_its_container_unless_the_record_names_a_service() {
 }
 
 #[test]
-fn a_tag_loses_what_changes_with_each_container() {
+fn container_specific_parts_are_stripped_from_a_tag() {
     let id = "8c41f7a2".repeat(8);
     for (tag, stable) in [
         (format!("kube.var.log.containers.shop-1_prod_web-{id}.log"), "kube.var.log.containers"),

@@ -1,5 +1,5 @@
-//! Decides whether a timestamp is plausible. Zero, a duration and the clock of a device that was never set all read as dates long ago,
-//! where nobody would search for the record.
+//! Checks whether a timestamp is plausible. Zero, a duration, or the time of an unset device clock would all parse as dates long ago, where
+//! nobody would search for the record.
 
 use std::ops::Range;
 
@@ -10,24 +10,24 @@ const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400 * SECOND;
 const YEAR: i64 = 366 * DAY;
 
-/// Where clocks start: 1970, the first day of FAT and GPS in 1980, and the first day of 2000.
+/// The ranges in which unset clocks start: 1970, the FAT and GPS epochs in 1980, and the first day of 2000.
 const UNSET: [Range<i64>; 3] = [i64::MIN..YEAR, 3_652 * DAY..3_659 * DAY, 10_957 * DAY..10_958 * DAY];
 
-/// A number is a timestamp from September 2001 on, when Unix time reached ten digits.
+/// The earliest plausible numeric timestamp: September 2001, when Unix time reached ten digits.
 const EARLIEST_NUMBER: i64 = 1_000_000_000 * SECOND;
 
 fn is_unset(nanos: i64) -> bool {
     nanos < UNSET[2].end && UNSET.iter().any(|range| range.contains(&nanos))
 }
 
-/// Reads the value of a field that is named like a timestamp. A number that cannot be one gives [`Time::Absent`].
+/// Parses the value of a timestamp field. An implausible number yields [`Time::Absent`].
 pub(crate) fn time_of_value(value: &str, moment: &Moment) -> Time {
     let time = any_time_of_value(value, moment);
     let is_implausible = |nanos| nanos < EARLIEST_NUMBER || nanos > moment.now.saturating_add(YEAR);
     if time.nanos().is_some_and(is_implausible) && value.parse::<f64>().is_ok() { Time::Absent } else { time }
 }
 
-/// Reads a timestamp, plausible or not, also from the objects in which MongoDB and Log4j wrap it.
+/// Parses a timestamp without checking plausibility. Also accepts the wrapper objects of MongoDB and Log4j.
 pub(super) fn any_time_of_value(value: &str, moment: &Moment) -> Time {
     let wrapped = || {
         if let Some(date) = value.strip_prefix("{\"$date\":\"") {
@@ -45,7 +45,7 @@ pub(super) fn any_time_of_value(value: &str, moment: &Moment) -> Time {
     }
 }
 
-/// Corrects a timestamp whose sender used a larger unit than its protocol defines, if that unit puts it within a year of now.
+/// Corrects a timestamp that was sent in a coarser unit than its protocol specifies, if that places it within the last year.
 pub(crate) fn in_likely_unit(nanos: i64, now: i64) -> i64 {
     if nanos >= YEAR {
         return nanos;

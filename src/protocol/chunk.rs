@@ -1,8 +1,8 @@
-//! A Fluent message that is compressed or too large for one request, read in pieces of bounded size.
+//! Reads a compressed or oversized Fluent message in pieces of bounded size.
 //!
-//! The chunk id and the compression come after the entries, so nothing can be stored before the whole message has arrived. An
-//! [`Outline`] finds its end and its parts while the caller keeps its bytes. A [`Chunk`] then reads the entries back. The pieces depend
-//! on the message alone, so a resent chunk gives the same pieces.
+//! The chunk ID and compression option follow the entries, so nothing can be stored until the whole message has arrived. An [`Outline`]
+//! finds the message's end and its parts while the caller buffers the bytes. A [`Chunk`] then reads the entries back. The pieces depend
+//! only on the message, so a resent chunk yields the same pieces.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -17,9 +17,9 @@ use crate::limits::{
     STREAM_BUSY_READ_BYTES,
 };
 
-/// Longer strings are cut here. That is still too long for a line, so the decoder marks the record as truncated.
+/// Longer strings are truncated to this length. It still exceeds the line limit, so the decoder marks the record as truncated.
 const STRING_BYTES_MAX: usize = LINE_BYTES_MAX + 8;
-/// MessagePack's markers of an array of two items, and of bytes with a 32-bit length.
+/// The MessagePack markers for a two-item array and for binary data with a 32-bit length.
 const PAIR: u8 = 0x92;
 const BIN_32: u8 = 0xc6;
 
@@ -29,28 +29,28 @@ fn damaged(what: impl ToString) -> ProtocolError {
     ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_string() }
 }
 
-/// Where the items of one message end.
+/// Incrementally finds the item boundaries of one message.
 #[derive(Clone, Debug, Default)]
 pub struct Outline {
-    /// The end of the array's header, and then of each item.
+    /// The end offset of the array header, then of each item.
     ends: Vec<u64>,
     items: u64,
     seen: u64,
-    /// Values that the current item still lacks, and bytes that the current value still lacks.
+    /// The values remaining in the current item. `bytes_left` is the bytes remaining in the current value.
     values_left: u64,
     bytes_left: usize,
 }
 
 impl Outline {
-    /// Whether the message has ended.
+    /// Returns true once the whole message has been scanned.
     pub fn is_whole(&self) -> bool {
         self.ends.len() as u64 > self.items
     }
 
-    /// Reads on, and returns how many of the bytes it has consumed. The others follow the message, or must be passed again.
+    /// Scans more input and returns the number of bytes consumed. The rest either follows the message or must be passed in again.
     ///
     /// # Errors
-    /// The bytes are not a Fluent message, or too many.
+    /// If the input is not a Fluent message or is too large.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<usize, ProtocolError> {
         let mut at = 0;
         while !self.is_whole() {
@@ -84,14 +84,14 @@ impl Outline {
     }
 }
 
-/// Reads a range of the bytes of a message.
+/// Opens a reader for a byte range of the message.
 type Source<'a> = &'a dyn Fn(Range<u64>) -> Box<dyn Read + Send>;
 
-/// The entries of a whole message.
+/// Reads the entries of a complete message.
 pub struct Chunk {
-    /// The acknowledgement that its sender waits for.
+    /// The encoded acknowledgement, if the sender requested one.
     pub ack: Option<Vec<u8>>,
-    /// The tag as it was encoded.
+    /// The tag, still MessagePack-encoded.
     tag: Bytes,
     entries: Box<dyn Read + Send>,
     buffer: Vec<u8>,
@@ -109,7 +109,7 @@ impl Chunk {
     /// Reads the tag and the options.
     ///
     /// # Errors
-    /// The message is incomplete, holds no logs, or has an unknown compression.
+    /// If the message is incomplete, does not contain logs, or uses an unknown compression.
     pub fn open(outline: &Outline, source: Source<'_>) -> Result<Self, ProtocolError> {
         let item = |at| outline.item(at).ok_or_else(|| damaged("the message is incomplete"));
         let start_of = |range: Range<u64>| {
@@ -128,7 +128,7 @@ impl Chunk {
         };
         let options = options.ok_or_else(|| damaged("the options of a message must be a small map"))?;
         if !options.has_logs {
-            return Err(damaged("the message holds metrics or traces; send logs only"));
+            return Err(damaged("the message contains metrics or traces; send logs only"));
         }
         let after = |header: usize| source(entries.start + header as u64..entries.end);
         let entries = match mode {
@@ -141,24 +141,24 @@ impl Chunk {
         Ok(Self { ack: options.ack, tag, entries, buffer: Vec::new(), at: 0, inflated: 0 })
     }
 
-    /// The next entries as a message of their own, and how many they are; `None` after the last.
+    /// Returns the next entries as a standalone message, and their count. Returns `None` after the last entry.
     ///
     /// # Errors
-    /// The entries cannot be read or inflated, or inflate to too much.
+    /// If the entries cannot be read or decompressed, or are too large when decompressed.
     pub fn next_piece(&mut self) -> Result<Option<(Bytes, usize)>, ProtocolError> {
         let mut piece = [&[PAIR][..], &self.tag, &[BIN_32, 0, 0, 0, 0]].concat();
         let (start, mut entries) = (piece.len(), 0);
-        // An entry that was left incomplete makes the piece full, so it is always the last of its piece.
+        // A truncated entry always fills the piece, so it is the last entry in it.
         while piece.len() < STREAM_BATCH_BYTES && entries < STREAM_BATCH_MESSAGES && !self.fill()?.is_empty() {
             self.copy_entry(&mut piece)?;
             entries += 1;
         }
-        let length = u32::try_from(piece.len() - start).expect("a piece has a few MiB");
+        let length = u32::try_from(piece.len() - start).expect("a piece is at most a few MiB");
         piece[start - 4..start].copy_from_slice(&length.to_be_bytes());
         Ok((entries > 0).then(|| (piece.into(), entries)))
     }
 
-    /// Copies one value with its long strings cut. What exceeds the size of a record even so is skipped.
+    /// Copies one entry, truncating long strings. Data that still exceeds the record size limit is skipped.
     fn copy_entry(&mut self, piece: &mut Vec<u8>) -> Result<(), ProtocolError> {
         let (end, mut values_left) = (piece.len() + READ_BYTES_MAX, 1_u64);
         while values_left > 0 {
@@ -183,7 +183,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// Consumes so many bytes, or all that are left, and appends them to `into`.
+    /// Consumes up to `length` bytes, appending them to `into` if given.
     fn pass(&mut self, mut length: usize, mut into: Option<&mut Vec<u8>>) -> Result<(), ProtocolError> {
         while length > 0 {
             let bytes = self.fill()?;
@@ -199,13 +199,13 @@ impl Chunk {
         Ok(())
     }
 
-    /// The unread bytes: at least the header of a value, unless the entries end first.
+    /// Refills the buffer and returns the unread bytes. They include a whole value header unless the input ends first.
     fn fill(&mut self) -> Result<&[u8], ProtocolError> {
         if self.buffer.len() - self.at < HEAD_BYTES_MAX {
             self.buffer.drain(..self.at);
             self.at = 0;
             let read = self.entries.by_ref().take(STREAM_BUSY_READ_BYTES as u64).read_to_end(&mut self.buffer);
-            self.inflated += read.map_err(|error: io::Error| damaged(format!("cannot read its entries: {error}")))?;
+            self.inflated += read.map_err(|error: io::Error| damaged(format!("cannot read the entries: {error}")))?;
             if self.inflated > CHUNK_BYTES_MAX {
                 return Err(TOO_LARGE);
             }
@@ -234,7 +234,7 @@ mod tests {
         rmp_serde::to_vec(&("tag", serde_bytes::Bytes::new(entries), options)).unwrap()
     }
 
-    /// Feeds a message in steps, with the start of another behind it, and decodes all its pieces.
+    /// Feeds a message in steps of `step` bytes, followed by the start of another, and decodes all its pieces.
     fn records(message: &[u8], step: usize) -> Result<Vec<Record>, ProtocolError> {
         let (stream, mut outline) = (Bytes::from([message, b"\x93\xa1t"].concat()), Outline::default());
         let (mut consumed, mut arrived) = (0, 0);
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mode_and_compression_gives_the_same_records_however_the_message_arrives() {
+    fn all_modes_compressions_and_read_sizes_yield_the_same_records() {
         let texts: Vec<String> = (0..9_000).map(|at| format!("line {at}")).collect();
         let entries = texts.iter().map(|text| entry(text)).collect::<Vec<_>>().concat();
         let gzip = |bytes: &[u8]| {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_line_is_cut_and_keeps_its_fields_and_its_neighbours() {
+    fn huge_line_is_truncated_without_losing_fields_or_other_entries() {
         let huge = "x".repeat(5 << 20);
         let single = rmp_serde::to_vec(&json!(["tag", 7, { "log": huge, "user": "u" }, { "chunk": "id" }])).unwrap();
         for (message, count) in [(packed(&[entry(&huge), entry("next")].concat(), "text"), 2), (single, 1)] {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_too_many_values_is_kept_as_text_and_costs_no_other() {
+    fn oversized_entry_is_kept_as_text_without_affecting_the_next() {
         let wide = rmp_serde::to_vec(&json!([7, { "values": vec!["0123456789"; 400_000] }])).unwrap();
         let records = records(&packed(&[wide, entry("next")].concat(), "text"), 1 << 16).unwrap();
         assert!(records[0].metadata.contains(&(TRUNCATED, "line".into())));
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_compression_and_an_excessive_length_are_errors() {
+    fn corrupt_compression_and_excessive_length_are_errors() {
         assert!(matches!(records(&packed(b"not gzip at all", "gzip"), 9), Err(ProtocolError::Damaged { .. })));
         assert_eq!(Outline::default().feed(b"\x93\xa1t\xc6\xff\xff\xff\xff"), Err(TOO_LARGE));
     }

@@ -1,7 +1,7 @@
-//! Datadog's logs: one JSON object or a list of them.
+//! The Datadog logs API: one JSON object or an array of them.
 //!
 //! ```text
-//! [{"message": "text", "status": "warn", "service": "api", "hostname": "web-1", "ddsource": "python", "ddtags": "env:test,canary"}]
+//!   [{"message": "text", "status": "warn", "service": "api", "hostname": "web-1", "ddsource": "python", "ddtags": "env:test,canary"}]
 //! ```
 //!
 //! `service` and `hostname` become labels. Each tag with a value becomes a field; the others stay in `ddtags`.
@@ -47,7 +47,7 @@ fn found(mut log: Document, gather: &Gather<'_>) -> RawRecord {
 
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     each_document(body, |log| match log {
-        // The agent sends an empty object to see whether it gets through.
+        // The agent sends an empty object as a connectivity check.
         Ok(log) if log.0.is_empty() => Ok(()),
         log => gather.take(log.map(|log| found(log, gather))).map(drop),
     })

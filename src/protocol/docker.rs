@@ -1,6 +1,6 @@
-//! Joins the lines that Docker splits into parts of 16 KiB. Its `fluentd` and `journald` log drivers mark each part with fields.
+//! Rejoins the lines that Docker splits into 16 KiB parts. Its `fluentd` and `journald` log drivers mark each part with extra fields.
 //!
-//! A decoder can join only the parts within one body, so a listener uses [`OpenLines`] to end its batches between lines.
+//! A decoder can only join parts within one body, so listeners use [`OpenLines`] to avoid ending a batch in the middle of a line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ use crate::limits::LINE_BYTES_MAX;
 use crate::normalize::RawRecord;
 use crate::record::Text;
 
-/// The names of the fields that mark a part.
+/// The names of the fields that mark a partial line.
 #[derive(Debug)]
 pub(super) struct Marks {
     id: &'static str,
@@ -32,7 +32,7 @@ pub(super) const JOURNAL: Marks = Marks {
 };
 
 impl Marks {
-    /// The id of the line that a record is a part of, and whether it is the last part.
+    /// Returns the ID of the line that a record is part of, and whether it is the last part.
     fn part(&self, record: &RawRecord) -> Option<(Text, bool)> {
         let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
         Some((get(self.id)?.1.clone(), get(self.is_last)?.1.as_bytes() == b"true"))
@@ -44,11 +44,11 @@ impl Marks {
     }
 }
 
-/// Passes the records of one body on, with split lines joined.
+/// Forwards the records of one body, joining split lines.
 #[derive(Debug)]
 pub(super) struct Joiner {
     marks: &'static Marks,
-    /// The first part of each line that has not ended, and the text so far.
+    /// The first part and accumulated text of each unfinished line.
     open: BTreeMap<Text, (RawRecord, String)>,
 }
 
@@ -59,7 +59,7 @@ impl Joiner {
 
     pub(super) fn take(&mut self, record: RawRecord, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         let Some((id, is_last)) = self.marks.part(&record) else { return gather.take(Ok(record)).map(drop) };
-        // A line that is too long for one record becomes several, which keep their marks.
+        // A line that is too long for one record becomes several, which keep their marker fields.
         if self.open.get(&id).is_some_and(|(_, text)| text.len() + record.text.len() > LINE_BYTES_MAX) {
             self.end(&id, false, gather)?;
         }
@@ -76,7 +76,7 @@ impl Joiner {
         gather.take(Ok(RawRecord { text: text.into(), ..record })).map(drop)
     }
 
-    /// Stores the lines whose last part is not in this body.
+    /// Emits the lines whose last part is not in this body.
     pub(super) fn finish(mut self, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         while let Some(id) = self.open.keys().next().cloned() {
             self.end(&id, false, gather)?;
@@ -85,20 +85,20 @@ impl Joiner {
     }
 }
 
-/// The split lines of a connection whose last part has not arrived.
+/// Tracks the split lines on a connection whose last part has not arrived.
 #[derive(Debug, Default)]
 pub struct OpenLines {
     ids: BTreeSet<Text>,
-    /// Other messages since the last part.
+    /// The number of other messages since the last part.
     others: usize,
 }
 
 impl OpenLines {
-    /// Looks at the next whole message.
+    /// Updates the state from the next complete message.
     pub fn observe(&mut self, framing: Framing, message: &[u8]) {
         /// Every part but the last is longer than this.
         const PART_BYTES_MIN: usize = 16 << 10;
-        /// A container that ends within a line never sends its last part.
+        /// Give up after this many other messages, because a container that exits mid-line never sends the last part.
         const OTHERS_MAX: usize = 100;
         static IDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [FLUENT.id, JOURNAL.id].map(Finder::new));
         if self.ids.is_empty() && message.len() < PART_BYTES_MIN {
@@ -122,7 +122,7 @@ impl OpenLines {
         }
     }
 
-    /// Whether every line has ended.
+    /// Returns true if no line is unfinished.
     pub fn is_empty(&self) -> bool {
         self.ids.is_empty()
     }

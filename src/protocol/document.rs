@@ -1,4 +1,4 @@
-//! Request bodies that hold several JSON documents.
+//! Parses request bodies that contain several JSON documents.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,12 +11,12 @@ use crate::json::{Document, members, quote_non_finite};
 use crate::normalize::time_of_value;
 use crate::time::Moment;
 
-/// Reads an object that takes all of these bytes.
+/// Parses `bytes` as a single object.
 pub(super) fn read(bytes: &Bytes) -> Result<Document, RefusalReason> {
     Document::read(bytes).ok_or(RefusalReason::Malformed)
 }
 
-/// Removes and returns the timestamp that a protocol puts around a record. One that cannot be used stays.
+/// Removes and returns the timestamp of a protocol's envelope. An unusable one is left in place.
 pub(super) fn take_time(envelope: &mut Document, name: &str, moment: &Moment) -> Option<i64> {
     let at = envelope.position(name)?;
     let time = time_of_value(envelope.0[at].1.text.as_str(), moment);
@@ -27,12 +27,12 @@ pub(super) fn take_time(envelope: &mut Document, name: &str, moment: &Moment) ->
 
 impl From<serde_json::Error> for ProtocolError {
     fn from(error: serde_json::Error) -> Self {
-        // serde quotes what it found, however long.
+        // serde includes the offending input in its message, however long it is.
         Self::Json { what: error.to_string().chars().take(256).collect() }
     }
 }
 
-/// Hands the items of a JSON list on one by one, so that a long list takes no memory. The first error of `take` is kept in `failed`.
+/// Passes the items of a JSON array to `take` one at a time, without buffering the array. The first error from `take` is saved in `failed`.
 pub(super) struct Each<'t, T> {
     pub(super) take: &'t mut dyn FnMut(T) -> Result<(), ProtocolError>,
     pub(super) failed: &'t mut Option<ProtocolError>,
@@ -61,7 +61,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for &mut Each<'_, T> {
     }
 }
 
-/// Takes each item of the list that a text is.
+/// Calls `take` for each item of a JSON array.
 pub(super) fn each<'j, T: Deserialize<'j>>(
     list: &'j str,
     mut take: impl FnMut(T) -> Result<(), ProtocolError>,
@@ -71,7 +71,7 @@ pub(super) fn each<'j, T: Deserialize<'j>>(
     read.map_err(|error| failed.unwrap_or_else(|| error.into()))
 }
 
-/// Takes each document of a body: a list of them, or one after the other with or without white space between.
+/// Calls `take` for each document in a body. The body is an array of documents or a sequence of them, optionally separated by whitespace.
 pub(super) fn each_document(
     body: &Bytes,
     mut take: impl FnMut(Result<Document, RefusalReason>) -> Result<(), ProtocolError>,
@@ -88,7 +88,7 @@ pub(super) fn each_document(
         }
         (next, taken) = (rest.strip_prefix(between), taken + 1);
     }
-    // Something is no object, or must be sanitized. serde reads from the start, so that its error names line and column of the body.
+    // An item is not an object or needs sanitizing. Reparse from the start with serde, so that errors have the right line and column.
     let body = quote_non_finite(json).map_or_else(|| body.clone(), Into::into);
     let json = body.as_str().trim_start_matches('\u{feff}');
     let mut known = 0..taken;

@@ -1,12 +1,12 @@
-//! Elasticsearch's bulk requests and single documents.
+//! Elasticsearch bulk requests and single documents.
 //!
 //! ```text
-//! {"create": {"_index": "logs", "_id": "7"}}          an action, then its document on the next line
-//! {"@timestamp": "2026-12-21T20:00:00Z", "message": "text", "log": {"level": "warn"}}
+//!   {"create": {"_index": "logs", "_id": "7"}}          an action, then its document on the next line
+//!   {"@timestamp": "2026-12-21T20:00:00Z", "message": "text", "log": {"level": "warn"}}
 //! ```
 //!
-//! The index becomes a label, and the service where the document names none. With `create` an id is a key. With `index` id and document
-//! together are one: a record is never overwritten, so another version of it is a further record.
+//! The index becomes a label, and is the default service name. For `create`, the ID is the deduplication key. For `index`, the key is the
+//! ID plus the document: records are never overwritten, so a new version of a document becomes an additional record.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -19,21 +19,21 @@ use crate::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
 use crate::normalize::RawRecord;
 use crate::record::Text;
 
-/// What an item asks for.
+/// The action of a bulk item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Store a document unless its id is known.
+    /// Stores a document unless its ID already exists.
     Create,
-    /// Store a document.
+    /// Stores a document.
     Index,
-    /// Change a document; taken only as an upsert.
+    /// Updates a document. Accepted only as an upsert.
     Update,
-    /// Remove a document; refused.
+    /// Deletes a document. Always rejected.
     Delete,
 }
 
 impl Action {
-    /// As requests and answers write it.
+    /// Returns the name used in requests and responses.
     pub fn name(self) -> &'static str {
         match self {
             Self::Create => "create",
@@ -50,29 +50,27 @@ impl Action {
     }
 }
 
-/// What became of an item.
+/// The outcome of a bulk item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It shares the outcome of its request.
+    /// Valid. It is stored if the request as a whole succeeds.
     Accepted,
-    /// An earlier item had its key.
+    /// An earlier item had the same key.
     Known,
-    /// It is not stored.
+    /// Rejected.
     Refused(RefusalReason),
 }
 
-/// One item of a request. Its texts hold on to no body.
+/// One item of a request. Its strings are copied, so it does not keep the body alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// What it asks for.
     pub action: Action,
-    /// Its index; empty where it names none.
+    /// The index name, or empty if there is none.
     pub index: Text,
-    /// The id that its client gave it.
+    /// The ID supplied by the client.
     pub id: Option<Text>,
-    /// What became of it.
     pub fate: Fate,
-    /// Its stream, if it was accepted and has no key of its own.
+    /// The item's stream, if it was accepted and has no key of its own.
     pub stream: Option<Labels>,
 }
 
@@ -89,7 +87,7 @@ impl Item {
     fn read(line: &Bytes, gather: &Gather<'_>) -> Result<Self, &'static str> {
         let members = Document::read(line).unwrap_or_default().0;
         let named = members.iter().find_map(|(name, value)| Some((Action::of(name)?, value.members()?)));
-        let (action, mut about) = named.ok_or("an action such as {\"create\":{}} is expected")?;
+        let (action, mut about) = named.ok_or("expected an action such as {\"create\":{}}")?;
         Self::new(action, about.take_text("_index").or_else(|| gather.preset.get("index")), about.take_text("_id"))
     }
 
@@ -100,7 +98,7 @@ impl Item {
             Action::Delete => return Err(RefusalReason::AppendOnly),
         };
         let mut found = RawRecord::of_document(document, None, gather.moment());
-        // This route has always made a label of it, even if it is the name of a pod.
+        // For backward compatibility, this route makes the host a label even if it is a pod name.
         let host = found.get("host.name").cloned();
         found.label("host", host);
         found.label("index", Some(self.index.clone()));
@@ -132,7 +130,7 @@ fn upserted(mut update: Document) -> Option<Document> {
     update.take("doc")?.members()
 }
 
-/// `logs` of `logs-2026.12.21`: a service keeps its name from day to day.
+/// Strips a date suffix, turning `logs-2026.12.21` into `logs`, so that the service name stays the same from day to day.
 fn undated(index: &Text) -> Text {
     let name = index.as_str();
     let dated = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || ".-_".contains(letter)).len();
@@ -148,7 +146,7 @@ pub(super) fn bulk(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, P
     let (mut items, mut last) = (Vec::<Item>::new(), &[][..]);
     while let Some((number, line)) = lines.next() {
         let wrong = |why: &str| ProtocolError::Json { what: format!("line {number}: {why}") };
-        // Most actions are the same as the one before.
+        // Most action lines equal the previous one.
         let known = items.last().filter(|_| std::mem::replace(&mut last, line) == line).cloned();
         let item = known.map_or_else(|| Item::read(&body.slice_ref(line), gather), Ok).map_err(wrong)?;
         let source = match item.action {
@@ -165,7 +163,7 @@ pub(super) fn bulk(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, P
     Ok(items)
 }
 
-/// A body that is one document. The preset has `action`, `index` and `id`.
+/// Decodes a single-document request. The preset supplies `action`, `index` and `id`.
 pub(super) fn single(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
     let preset = gather.preset;
     let action = preset.get("action").as_ref().and_then(Action::of).unwrap_or(Action::Index);

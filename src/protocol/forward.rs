@@ -1,17 +1,17 @@
-//! Fluent's forward protocol, version 1: its messages, and the words of its handshake.
+//! The Fluent forward protocol, version 1: messages and handshake.
 //!
 //! ```text
-//! [tag, time, record, options?]               Message
-//! [tag, [[time, record], ..], options?]       Forward
-//! [tag, bytes of entries, options?]           PackedForward; with options.compressed in gzip or zstd
-//! time = seconds | extension 0 (seconds u32, nanoseconds u32) | MessagePack's timestamp | [time, metadata]
+//!   [tag, time, record, options?]               Message
+//!   [tag, [[time, record], ..], options?]       Forward
+//!   [tag, bytes of entries, options?]           PackedForward; with options.compressed in gzip or zstd
+//!   time = seconds | extension 0 (seconds u32, nanoseconds u32) | MessagePack timestamp | [time, metadata]
 //! ```
 //!
-//! The tag becomes a label, and the service where the record names none. If it holds the id of a container, only its stable prefix
-//! does, and the whole tag is the field `full_tag`.
+//! The tag becomes a label, and is the default service name. If it contains a container ID, only its stable prefix is used, and the whole
+//! tag is kept in the field `full_tag`.
 //!
-//! A sender resends a message until it is acknowledged, so an
-//! entry that cannot be read is stored as text. `chunk.rs` turns compressed and large messages into plain ones of bounded size.
+//! Senders resend a message until it is acknowledged, so an unreadable entry is stored as text instead of rejected. `chunk.rs` splits
+//! compressed and large messages into plain ones of bounded size.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -27,26 +27,26 @@ use crate::time::{Moment, to_nanos};
 
 const NO_ENTRY: RefusalReason = RefusalReason::Unreadable("an entry must be a time and a map");
 const NO_MESSAGE: RefusalReason = RefusalReason::Unreadable("a message must be an array of a tag and entries");
-/// Fluent Bit marks the start and the end of a group of entries by these seconds.
+/// The special timestamps, in seconds, with which Fluent Bit marks the start and end of a group of entries.
 const GROUP_MARKS: [u32; 2] = [u32::MAX, u32::MAX - 1];
 
-/// How a message holds its entries.
+/// The layout of a message's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     /// One time and one record.
     Single,
-    /// An array of entries, after a header of so many bytes.
+    /// An array of entries, after a header of `header` bytes.
     Listed { header: usize },
-    /// A string of entries, after a header of so many bytes.
+    /// A byte string of concatenated entries, after a header of `header` bytes.
     Packed { header: usize },
 }
 
 impl Mode {
-    /// Tells the mode from the bytes that follow the tag.
+    /// Detects the mode from the bytes that follow the tag.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         Some(match head(bytes, 0)? {
             (Token::List(_), header) => Self::Listed { header },
-            // Packed entries never start with a digit; a time that is written as text does.
+            // Packed entries never start with a digit, but a timestamp string does.
             (Token::Bytes(data), _) if data.is_empty() || !bytes.get(data.start)?.is_ascii_digit() => {
                 Self::Packed { header: data.start }
             }
@@ -55,12 +55,12 @@ impl Mode {
     }
 }
 
-/// What a message says after its entries.
+/// The options that follow a message's entries.
 #[derive(Debug)]
 pub(super) struct Options {
     pub(super) ack: Option<Vec<u8>>,
     pub(super) compression: Option<String>,
-    /// Fluent Bit also forwards metrics and traces.
+    /// False for the metrics and traces that Fluent Bit also forwards.
     pub(super) has_logs: bool,
 }
 
@@ -110,7 +110,7 @@ impl<'b> Message<'b> {
 
     fn take(self, body: &Bytes, joiner: &mut docker::Joiner, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
         if !self.options.has_logs {
-            return gather.take(Err(RefusalReason::Unreadable("it holds metrics or traces; send logs only"))).map(drop);
+            return gather.take(Err(RefusalReason::Unreadable("the message contains metrics or traces; send logs only"))).map(drop);
         }
         let entries = body.slice_ref(self.entries);
         let (Mode::Listed { header } | Mode::Packed { header }) = self.mode else {
@@ -125,7 +125,7 @@ impl<'b> Message<'b> {
             let before = cursor;
             let is_pair = cursor.next() == Some(Token::List(2));
             let found = is_pair.then(|| entry(&mut cursor, gather.moment())).flatten().unwrap_or_else(|| {
-                // Damaged bytes read as many small values. Up to the next entry they make one record.
+                // Corrupt bytes parse as many small values. Combine everything up to the next entry into one record.
                 cursor = before;
                 while cursor.at < entries.len() && (cursor.at == before.at || cursor.peek() != Some(Token::List(2))) {
                     if cursor.value().is_none() {
@@ -142,7 +142,7 @@ impl<'b> Message<'b> {
         Ok(())
     }
 
-    /// The value of the label `tag`, given the first record.
+    /// Returns the value of the `tag` label, given the first record.
     fn label(&self, first: &RawRecord) -> Text {
         within(self.tag.buffer(), stable_tag(self.tag.as_str(), first.get("container_id").map(Text::as_str)))
     }
@@ -155,7 +155,7 @@ impl<'b> Message<'b> {
     }
 }
 
-/// Keeps bytes as JSON if they are one value, and as text otherwise.
+/// Stores unreadable bytes as JSON if they are a single value, and as text otherwise.
 fn unreadable(bytes: &Bytes, why: RefusalReason) -> RawRecord {
     let mut cursor = Cursor { body: bytes, at: 0 };
     let value = cursor.any(1).flatten().filter(|_| cursor.at == bytes.len());
@@ -171,7 +171,7 @@ fn entry(cursor: &mut Cursor<'_>, moment: &Moment) -> Option<RawRecord> {
     if has_metadata {
         cursor.members(&mut metadata)?;
     }
-    // Zero stands for no time.
+    // Zero means no timestamp.
     let own = time.filter(|time| *time != 0);
     let mut found = if let Token::Map(_) = cursor.peek()? {
         cursor.members(&mut record)?;
@@ -202,7 +202,7 @@ fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
         Token::Bytes(range) => moment.read(std::str::from_utf8(&cursor.body[range]).ok()?),
         Token::Extension(range) => match cursor.body[range].split_first()? {
             (0, data) if data.len() == 8 => to_nanos(number(&data[..4]), number(&data[4..])),
-            // MessagePack's own timestamp is type -1, in three sizes.
+            // The standard MessagePack timestamp is extension type -1, in three sizes.
             (0xff, data) if data.len() == 4 => to_nanos(number(data), 0),
             (0xff, data) if data.len() == 8 => to_nanos(number(data) & ((1 << 34) - 1), number(&data[..4]) >> 2),
             (0xff, data) if data.len() == 12 => to_nanos(number(&data[4..]), number(&data[..4])),
@@ -215,7 +215,7 @@ fn time(mut cursor: Cursor<'_>, moment: &Moment) -> Option<i64> {
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     let (mut cursor, mut joiner) = (Cursor { body, at: 0 }, docker::Joiner::new(&docker::FLUENT));
     while cursor.at < body.len() {
-        let cut = || ProtocolError::Damaged { encoding: "Fluent forward", what: "it ends within a message".to_owned() };
+        let cut = || ProtocolError::Damaged { encoding: "Fluent forward", what: "the last message is truncated".to_owned() };
         let message = cursor.value().ok_or_else(cut)?;
         match Message::read(message) {
             Some(message) => message.take(body, &mut joiner, gather)?,
@@ -227,7 +227,7 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
     joiner.finish(gather)
 }
 
-/// The record of a whole message that has one time and one record, as Docker sends them.
+/// Decodes a complete message with a single record, as Docker sends them.
 pub(super) fn single_record(message: &[u8]) -> Option<RawRecord> {
     let body = Bytes::copy_from_slice(message);
     let message = Message::read(Cursor { body: &body, at: 0 }).filter(|message| message.mode == Mode::Single)?;
@@ -238,18 +238,18 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("plain data always encodes")
 }
 
-/// How a listener treats a message.
+/// How a listener should process a message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Handling {
-    /// It is stored together with its neighbours.
+    /// Batch it with neighbouring messages.
     Batched,
-    /// It is stored by itself, and then answered with these bytes.
+    /// Store it separately, then respond with these bytes.
     Acknowledged(Vec<u8>),
-    /// It is compressed or large, and must be read as a [`Chunk`](super::Chunk).
+    /// It is compressed or large, so read it as a [`Chunk`](super::Chunk).
     InPieces,
 }
 
-/// That of a whole message.
+/// Determines how to process a complete message.
 pub fn handling(message: &[u8]) -> Handling {
     if message.len() > STREAM_BATCH_BYTES {
         return Handling::InPieces;
@@ -261,24 +261,23 @@ pub fn handling(message: &[u8]) -> Handling {
     }
 }
 
-/// The greeting of a server that has a shared key and asks for no user.
+/// Encodes the HELO message of a server that requires a shared key but no user authentication.
 pub fn helo(nonce: &str) -> Vec<u8> {
     encode(&("HELO", serde_json::json!({ "nonce": nonce, "auth": "", "keepalive": true })))
 }
 
-/// What a client answers to the greeting.
+/// The client's PING response to HELO.
 #[derive(Debug)]
 pub struct Ping {
-    /// Its name.
+    /// The client's host name.
     pub host: Bytes,
-    /// Its salt.
     pub salt: Bytes,
-    /// SHA-512 of salt, name, nonce and key, in hexadecimal digits.
+    /// The hex-encoded SHA-512 of salt, host name, nonce and shared key.
     pub digest: Bytes,
 }
 
 impl Ping {
-    /// `None` where a message is none.
+    /// Returns `None` if the message is not a PING.
     pub fn read(message: &Bytes) -> Option<Self> {
         let mut cursor = Cursor { body: message, at: 0 };
         (cursor.next()? == Token::List(6) && cursor.bytes()? == "PING").then_some(())?;
@@ -286,7 +285,7 @@ impl Ping {
     }
 }
 
-/// The end of the handshake: the server's own digest, or why the client is refused.
+/// Encodes the PONG that ends the handshake, with the server's digest or the reason for rejecting the client.
 pub fn pong(host: &str, digest: Result<&str, &str>) -> Vec<u8> {
     encode(&("PONG", digest.is_ok(), digest.err().unwrap_or_default(), host, digest.unwrap_or_default()))
 }

@@ -1,27 +1,27 @@
-//! Where messages end in a stream. A framer is shown the same bytes again with more behind them, and goes on where it was.
+//! Finds message boundaries in a byte stream. A framer is called repeatedly on a growing buffer and resumes where it stopped.
 //!
-//! So a listener can hand whole messages to a decoder piece by piece, and holds no more than a batch and the message that it is in.
+//! This lets a listener pass complete messages to a decoder in batches, buffering at most one batch and the current message.
 
 use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
 use crate::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
 
-/// The protocols that come as a stream.
+/// The framing of a stream-based protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// A length before each message, a zero byte behind it, or a line break before the next one.
+    /// A length prefix, a terminating zero byte, or a line break before the next message.
     Syslog,
-    /// A zero byte or a line break after each.
+    /// Terminated by a zero byte or a line break.
     Gelf,
-    /// A line break or a zero byte after each.
+    /// Terminated by a line break or a zero byte.
     JsonLines,
-    /// One value of MessagePack after the other.
+    /// Consecutive MessagePack values.
     Forward,
-    /// An empty line behind each.
+    /// Terminated by an empty line.
     Journal,
 }
 
 impl Framing {
-    /// What whole messages are as a body.
+    /// Returns the body format of a batch of complete messages.
     pub fn kind(self) -> BodyKind {
         match self {
             Self::Syslog => BodyKind::Syslog,
@@ -33,28 +33,27 @@ impl Framing {
     }
 }
 
-/// Finds the end of one message after the other.
+/// Finds the end of each message in turn.
 #[derive(Clone, Debug)]
 pub struct Framer {
     framing: Framing,
-    /// Bytes of the message that were looked at.
+    /// The number of bytes of the current message scanned so far.
     seen: usize,
-    /// Where the field of a journal entry, or the line of a syslog message, begins that is not whole yet.
+    /// The start of the incomplete journal field or syslog line.
     field: usize,
-    /// Values of MessagePack that must still come.
+    /// The number of MessagePack values still expected.
     open: u64,
 }
 
 impl Framer {
-    /// One at the start of a message.
     pub fn new(framing: Framing) -> Self {
         Self { framing, seen: 0, field: 0, open: 1 }
     }
 
-    /// The length of the message that the bytes begin with; `None` until more of it has come.
+    /// Returns the length of the message at the start of `bytes`, or `None` if it is incomplete.
     ///
     /// # Errors
-    /// The stream cannot be followed any further.
+    /// If the framing is invalid and the stream cannot be resynchronized.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let length = match self.framing {
             Framing::Syslog => match syslog::counted(bytes) {
@@ -68,7 +67,7 @@ impl Framer {
         };
         let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
             (false, _) => length,
-            // The rest is read as a further message. To give up here would lose all that follows.
+            // Treat the rest as another message. Failing here would lose everything that follows.
             (true, Framing::Syslog | Framing::Gelf | Framing::JsonLines) => Some(REQUEST_BYTES_MAX),
             (true, Framing::Forward | Framing::Journal) => {
                 return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
@@ -80,12 +79,13 @@ impl Framer {
         Ok(length)
     }
 
-    /// The length that the message has if no further line continues it. Only a pause can tell that of a syslog message.
+    /// Returns the length of the pending syslog message, assuming that no continuation line follows. Only a pause in the stream can confirm
+    /// that.
     pub fn if_not_continued(&self) -> Option<usize> {
         (self.framing == Framing::Syslog && self.field > 0).then_some(self.field)
     }
 
-    /// A syslog message with the lines that continue it. A line that would make it too long starts a record of its own.
+    /// Finds the end of a syslog message and its continuation lines. A line that would make it too long starts a new record.
     fn lines(&mut self, bytes: &[u8]) -> Option<usize> {
         loop {
             let is_continued = self.field > 0;
@@ -104,17 +104,17 @@ impl Framer {
         }
     }
 
-    /// A line break ends a message, unless it lies within an object that is spread over several lines.
+    /// A line break ends a GELF message, unless it is inside a multi-line object.
     fn gelf(&mut self, bytes: &[u8]) -> Option<usize> {
         loop {
             let end = self.find(bytes, b'\n', 0)?;
             let line = bytes[self.field..end].trim_ascii_end();
             let has_ended = match self.field {
                 0 => line.ends_with(b"}") || !line.trim_ascii_start().starts_with(b"{"),
-                // Only the outermost object ends without indentation.
+                // Only the outermost closing brace is unindented.
                 _ => line == b"}",
             };
-            // The next message may start after one that was cut.
+            // A new message may start after a truncated one.
             if bytes[end] == 0 || has_ended || *bytes.get(end + 1)? == b'{' {
                 return Some(end + 1);
             }
@@ -130,7 +130,7 @@ impl Framer {
 
     fn value(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
         if !matches!(bytes.first(), None | Some(0x90..=0x9f | 0xdc | 0xdd | 0xc0)) {
-            let what = "a message is no list of MessagePack; JSON is not taken here".to_owned();
+            let what = "expected a MessagePack array; JSON is not supported".to_owned();
             return Err(ProtocolError::Damaged { encoding: "Fluent forward", what });
         }
         Ok(msgpack::skip(bytes, &mut self.seen, &mut self.open).map(|()| self.seen))

@@ -1,7 +1,7 @@
-//! Collects the records of one body into streams, after normalizing each.
+//! Normalizes the records of one body and groups them into streams.
 //!
-//! Every protocol that sends single records goes through here. A record that breaks a limit is repaired, because these senders drop
-//! what is rejected or resend it forever.
+//! All protocols that send individual records use this. A record that exceeds a limit is repaired, because these senders either drop
+//! rejected records or resend them forever.
 
 use super::judge::{Judge, Metadata, Stamp};
 use super::streams::Streams;
@@ -12,7 +12,7 @@ use crate::normalize::{Normalizer, RawRecord, Repair, Source, fit};
 use crate::record::{Record, StreamRecords};
 use crate::time::{Moment, Time};
 
-/// The records of one body.
+/// Collects the records of one body.
 pub(super) struct Gather<'a> {
     pub(super) preset: &'a Preset,
     pub(super) normalizer: Normalizer,
@@ -35,7 +35,7 @@ impl<'a> Gather<'a> {
         Self {
             preset,
             normalizer: Normalizer::new(moment, source),
-            // Times are replaced in `Gather::judge`, before the fields are fitted to the limits.
+            // Not lenient, because `Gather::validate` replaces timestamps itself, before it fits the fields to the limits.
             judge: Judge::new(acceptance, false),
             streams: Streams::default(),
             keyed: Vec::new(),
@@ -48,30 +48,30 @@ impl<'a> Gather<'a> {
         &self.normalizer.moment
     }
 
-    /// Whether this time will be replaced by the time of arrival.
+    /// Returns true if the timestamp is so far ahead that it will be replaced by the arrival time.
     pub(super) fn is_ahead(&self, time: i64) -> bool {
         self.judge.is_ahead(time)
     }
 
-    /// Takes the next record, or why it is none. Returns the labels of its stream, or why it is refused.
+    /// Adds the next record, or counts its decoding error. Returns its stream's labels or the reason it was rejected.
     pub(super) fn take(
         &mut self,
         raw: Result<RawRecord, RefusalReason>,
     ) -> Result<Result<&Labels, RefusalReason>, ProtocolError> {
-        Ok(self.judge(raw)?.map(|(stream, record)| {
+        Ok(self.validate(raw)?.map(|(stream, record)| {
             let stream = &mut self.streams.list[stream];
             stream.records.push(record);
             &stream.labels
         }))
     }
 
-    /// The same for a record that has a key of its own.
+    /// Like `take`, for a record with its own deduplication key.
     pub(super) fn take_keyed(
         &mut self,
         raw: Result<RawRecord, RefusalReason>,
         key: String,
     ) -> Result<Result<(), RefusalReason>, ProtocolError> {
-        let taken = self.judge(raw)?.map(|(stream, record)| {
+        let taken = self.validate(raw)?.map(|(stream, record)| {
             let mut stream = StreamRecords { labels: self.streams.list[stream].labels.clone(), records: vec![record] };
             self.judge.accept(&stream.labels, &mut stream.records);
             self.keyed.push(Keyed { item: self.records - 1, key, stream });
@@ -79,7 +79,7 @@ impl<'a> Gather<'a> {
         Ok(taken)
     }
 
-    fn judge(
+    fn validate(
         &mut self,
         mut raw: Result<RawRecord, RefusalReason>,
     ) -> Result<Result<(usize, Record), RefusalReason>, ProtocolError> {
@@ -111,7 +111,7 @@ impl<'a> Gather<'a> {
     fn find_stream(&mut self, raw: &mut RawRecord) -> Result<Result<usize, RefusalReason>, ProtocolError> {
         self.bytes += raw.bytes();
         if self.bytes > REQUEST_SPREAD_BYTES_MAX {
-            let what = "bytes of records with the fields that they share";
+            let what = "bytes of records after expanding their shared fields";
             return Err(ProtocolError::TooLarge { what, bound: REQUEST_SPREAD_BYTES_MAX });
         }
         self.normalizer.normalize(raw);

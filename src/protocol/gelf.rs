@@ -1,12 +1,13 @@
-//! Graylog's GELF: JSON objects, each ended by a zero byte or a line break in a stream. A datagram has one, perhaps compressed, or a chunk of one.
+//! Graylog's GELF. In a stream, each JSON object ends with a zero byte or a line break. A datagram holds one message, possibly compressed,
+//! or one chunk of a message.
 //!
 //! ```text
-//! {"version": "1.1", "host": "web-1", "short_message": "text", "full_message": "more", "timestamp": 1797892855.68, "level": 4, "_a": 1}
-//! chunk = 0x1e 0x0f, id (8 bytes), number (1), count (1), data
+//!   {"version": "1.1", "host": "web-1", "short_message": "text", "full_message": "more", "timestamp": 1797892855.68, "level": 4, "_a": 1}
+//!   chunk = 0x1e 0x0f, id (8 bytes), number (1), count (1), data
 //! ```
 //!
-//! `host` becomes a label. Further fields lose their underscore. A port sends no response, so there a message that is not valid GELF
-//! is stored as text.
+//! `host` becomes a label, and additional fields lose their leading underscore. TCP and UDP listeners cannot send a response, so they store
+//! invalid messages as text.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,12 +23,12 @@ use crate::limits::{GELF_CHUNKS_BYTES, GELF_CHUNKS_MAX, GELF_CHUNKS_WITHIN, READ
 use crate::normalize::RawRecord;
 use crate::record::Text;
 
-/// What a chunk takes beside its data.
+/// The memory charged per chunk in addition to its data.
 const CHUNK_OVERHEAD: usize = 512;
 
 fn found(mut message: Document, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
     let text = ["short_message", "message", "full_message"].into_iter().find(|name| message.get(name).is_some());
-    // Without its text the whole message is the line.
+    // If there is no message field, the whole object becomes the line.
     let text = text.or(gather.preset.lenient.then_some("message")).ok_or(RefusalReason::Missing("short_message"))?;
     message.take("version");
     let (time, host) = (take_time(&mut message, "timestamp", gather.moment()), message.take_text("host"));
@@ -86,7 +87,7 @@ struct Begun {
     chunks: BTreeMap<u8, Bytes>,
 }
 
-/// Makes messages of the datagrams of one listener.
+/// Reassembles GELF messages from the datagrams of one listener.
 #[derive(Debug, Default)]
 pub struct GelfDatagrams {
     begun: BTreeMap<MessageId, Begun>,
@@ -96,10 +97,10 @@ pub struct GelfDatagrams {
 }
 
 impl GelfDatagrams {
-    /// The message that a datagram is or completes, as it would stand in a stream.
+    /// Adds a datagram. If that completes a message, returns it decompressed and zero-terminated, as in a stream.
     ///
     /// # Errors
-    /// The datagram is damaged, or inflates to more than a record may be.
+    /// If the datagram is corrupt or decompresses to more than the record size limit.
     pub fn take(&mut self, now: Duration, from: IpAddr, datagram: &[u8]) -> Result<Option<Vec<u8>>, ProtocolError> {
         while let Some(&(since, id)) = self.by_age.first()
             && (since + GELF_CHUNKS_WITHIN < now || self.bytes > GELF_CHUNKS_BYTES)
@@ -127,7 +128,7 @@ impl GelfDatagrams {
         }
     }
 
-    /// How many messages were given up since the last call, because chunks of them did not come in time.
+    /// Returns the number of incomplete messages dropped since the last call.
     pub fn lost(&mut self) -> u64 {
         std::mem::take(&mut self.lost)
     }
@@ -137,7 +138,7 @@ impl GelfDatagrams {
             .split_first_chunk::<10>()
             .filter(|([.., number, count], _)| number < count && *count <= GELF_CHUNKS_MAX);
         let Some((&[id @ .., number, count], data)) = head else {
-            return Err(ProtocolError::Damaged { encoding: "GELF", what: "the head of a chunk is wrong".to_owned() });
+            return Err(ProtocolError::Damaged { encoding: "GELF", what: "invalid chunk header".to_owned() });
         };
         let id = (from, id);
         let begun = self.begun.entry(id).or_insert_with(|| Begun { since: now, chunks: BTreeMap::new() });

@@ -1,8 +1,7 @@
-//! From a body as it was sent to the bytes a decoder reads: content encodings, and the snappy block of a Loki push.
+//! Decompresses request bodies: content encodings, and the snappy block of a Loki push.
 //!
-//! Every path is bounded before it allocates: the result by `REQUEST_INFLATED_BYTES_MAX`, and each piece of it by the room that the
-//! caller has left. How far a body inflates is no measure: one stack trace, many times, is honest. It does not know what the
-//! bytes mean.
+//! Every allocation is checked first, against both `REQUEST_INFLATED_BYTES_MAX` and the caller's available memory. The compression ratio is
+//! not limited, because legitimate data such as a repeated stack trace compresses extremely well.
 
 use std::io::{BufRead, BufReader, Read};
 
@@ -13,14 +12,14 @@ use flate2::{Decompress, FlushDecompress, Status};
 use super::{BodyKind, ProtocolError};
 use crate::limits::{INFLATE_PIECE_BYTES, REQUEST_INFLATED_BYTES_MAX, REQUEST_ZSTD_WINDOW_LOG_MAX};
 
-/// What `Content-Encoding` says.
+/// A supported `Content-Encoding`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// The bytes as they are.
+    /// No compression.
     Identity,
     /// One or more gzip members.
     Gzip,
-    /// A raw DEFLATE stream, as Loki takes it, or one in a zlib wrapper, as RFC 9110 says.
+    /// Raw DEFLATE, as Loki accepts, or zlib-wrapped DEFLATE, as RFC 9110 specifies.
     Deflate,
     /// One or more zstd frames.
     Zstd,
@@ -29,7 +28,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// Reads the header; absent means identity. One encoding, not a list.
+    /// Parses the header. A missing header means identity. Lists of encodings are not supported.
     pub fn from_header(header: Option<&str>) -> Result<Self, ProtocolError> {
         let name = header.unwrap_or("").trim();
         let is = |other: &str| name.eq_ignore_ascii_case(other);
@@ -44,13 +43,13 @@ impl Encoding {
     }
 }
 
-/// Takes room for so many more bytes; `false` where there is none.
+/// A callback that reserves this many more bytes of memory, or returns false if it cannot.
 pub type Room<'a> = &'a mut dyn FnMut(usize) -> bool;
 
-/// Undoes the content encoding and, for protobuf, the snappy block. What it makes is taken from `room` before it is made.
+/// Removes the content encoding and, for Loki protobuf, the snappy compression. Reserves memory through `room` before allocating it.
 ///
 /// # Errors
-/// Where the bytes are damaged, inflate to more than a request may have, or to more than there is room for.
+/// If the body is corrupt, exceeds the decompressed size limit, or needs more memory than `room` grants.
 pub fn inflate(kind: BodyKind, encoding: Encoding, body: Bytes, room: Room<'_>) -> Result<Bytes, ProtocolError> {
     let (encoding, body) = if kind == BodyKind::OtlpGrpc { grpc(encoding, &body)? } else { (encoding, body) };
     let body = match encoding {
@@ -66,7 +65,7 @@ pub fn inflate(kind: BodyKind, encoding: Encoding, body: Bytes, room: Room<'_>) 
     if kind == BodyKind::LokiProtobuf { snappy(&body, room) } else { Ok(body) }
 }
 
-/// The one message of a gRPC call, and its encoding. A byte says whether it is compressed, four say its length.
+/// Extracts the single message of a gRPC call and its encoding. The prefix is a one-byte compression flag and a four-byte length.
 fn grpc(encoding: Encoding, body: &Bytes) -> Result<(Encoding, Bytes), ProtocolError> {
     let framed = body
         .split_first_chunk::<5>()
@@ -74,7 +73,7 @@ fn grpc(encoding: Encoding, body: &Bytes) -> Result<(Encoding, Bytes), ProtocolE
     match framed {
         Some(([0, ..], _)) => Ok((Encoding::Identity, body.slice(5..))),
         Some(([1, ..], _)) if encoding != Encoding::Identity => Ok((encoding, body.slice(5..))),
-        _ => Err(damaged("gRPC", "one message is expected, plain or in gzip, deflate, zstd or snappy")),
+        _ => Err(damaged("gRPC", "expected exactly one message, uncompressed or in gzip, deflate, zstd or snappy")),
     }
 }
 
@@ -85,9 +84,9 @@ fn damaged(encoding: &'static str, what: impl ToString) -> ProtocolError {
     ProtocolError::Damaged { encoding, what: what.to_string() }
 }
 
-/// Makes room in `inflated` for its next piece.
+/// Grows the output buffer after reserving the memory.
 fn reserve(inflated: &mut Vec<u8>, room: Room<'_>) -> Result<(), ProtocolError> {
-    // Twice as much each time, so that a large body is not copied often.
+    // Double the size each time, to limit copying.
     let more = inflated.len().max(INFLATE_PIECE_BYTES).min(REQUEST_INFLATED_BYTES_MAX + 1 - inflated.len());
     if !room(more) {
         return Err(ProtocolError::NoRoom);
@@ -111,11 +110,11 @@ fn zstd_decoder<R: BufRead>(from: R) -> Result<zstd::stream::read::Decoder<'stat
     Ok(decoder)
 }
 
-/// Undoes an encoding while the bytes are read. The caller bounds how many it reads.
+/// Returns a streaming decompressor. The caller must limit how much it reads.
 pub(super) fn stream(encoding: Encoding, from: Box<dyn Read + Send>) -> Result<Box<dyn Read + Send>, ProtocolError> {
     let mut from = BufReader::with_capacity(INFLATE_PIECE_BYTES, from);
     Ok(match encoding {
-        // Only Fluent chunks are read this way, and their protocol has no snappy.
+        // Only Fluent chunks use this, and that protocol does not support snappy.
         Encoding::Identity | Encoding::Snappy => Box::new(from),
         Encoding::Gzip => Box::new(MultiGzDecoder::new(from)),
         Encoding::Deflate if from.fill_buf().is_ok_and(is_zlib) => Box::new(ZlibDecoder::new(from)),
@@ -139,8 +138,8 @@ fn read_bounded(mut reader: impl Read, encoding: &'static str, room: Room<'_>) -
     }
 }
 
-/// A zlib header is told from raw DEFLATE by its check bits; read as DEFLATE its first byte would be a stored block
-/// with padding that no encoder writes.
+/// Distinguishes zlib from raw DEFLATE by the header's check bits. As raw DEFLATE, the first byte would be a stored block with padding that
+/// no encoder writes.
 fn is_zlib(body: &[u8]) -> bool {
     body.len() >= 2
         && body[0] & 0x0f == 8
@@ -161,17 +160,17 @@ fn deflate(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
         }
         match status.map_err(|error| damaged("deflate", error))? {
             Status::StreamEnd if stream.total_in() == body.len() as u64 => return Ok(inflated.into()),
-            Status::StreamEnd => return Err(damaged("deflate", "bytes after the end of the stream")),
+            Status::StreamEnd => return Err(damaged("deflate", "trailing data after the end of the stream")),
             Status::Ok | Status::BufError if inflated.len() == inflated.capacity() => reserve(&mut inflated, room)?,
             Status::Ok | Status::BufError if before == (stream.total_in(), stream.total_out()) => {
-                return Err(damaged("deflate", "the stream ends early"));
+                return Err(damaged("deflate", "the stream is truncated"));
             }
             Status::Ok | Status::BufError => {}
         }
     }
 }
 
-/// The length in the block's header is judged before it is believed.
+/// Decompresses a snappy block, validating its declared length before allocating.
 fn snappy(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
     if body.is_empty() {
         return Err(damaged("snappy", "the block is empty"));
@@ -191,8 +190,8 @@ fn snappy_stream(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
     read_bounded(snap::read::FrameDecoder::new(body), "snappy", room)
 }
 
-/// A Loki push in protobuf with the encoding `snappy`. Usually the header describes the push's own block, but a generic HTTP client
-/// compresses that block once more.
+/// Decompresses a Loki protobuf push with `Content-Encoding: snappy`. The header usually describes the push's own compression, but a
+/// generic HTTP client compresses the body a second time.
 fn snappy_push(body: &[u8], room: Room<'_>) -> Result<Bytes, ProtocolError> {
     let inner = if body.starts_with(SNAPPY_STREAM_START) { snappy_stream(body, room) } else { snappy(body, room) }?;
     if inner.first() == Some(&PUSH_STREAMS_TAG) { Ok(inner) } else { snappy_or_plain(inner, room) }
@@ -209,8 +208,8 @@ fn snappy_or_plain(body: Bytes, room: Room<'_>) -> Result<Bytes, ProtocolError> 
     }
 }
 
-/// Whether an encoder may have written this block. It keeps plain text from being refused for the length that its first bytes seem
-/// to declare, and from being decoded because it happens to be a valid block.
+/// Returns true if an encoder could have produced this block. This keeps plain text from being rejected for the length that its first bytes
+/// appear to declare, or from being decoded because it happens to be a valid block.
 fn may_be_snappy(body: &[u8]) -> bool {
     let Ok(length) = snap::raw::decompress_len(body) else { return false };
     if std::str::from_utf8(body).is_ok() {
@@ -220,11 +219,11 @@ fn may_be_snappy(body: &[u8]) -> bool {
     length <= body.len().saturating_mul(SNAPPY_RATIO_MAX)
 }
 
-/// The stream identifier with which the snappy framing format begins. No valid block begins like this.
+/// The stream identifier that starts the snappy framing format. No valid block starts with it.
 const SNAPPY_STREAM_START: &[u8] = b"\xff\x06\x00\x00sNaPpY";
 /// The protobuf tag of `PushRequest.streams`.
 const PUSH_STREAMS_TAG: u8 = 0x0a;
-/// No element of a snappy block makes more of a byte: three bytes copy at most 64.
+/// An upper bound on snappy's expansion ratio: a three-byte element yields at most 64 bytes.
 const SNAPPY_RATIO_MAX: usize = 64;
 
 #[cfg(test)]
@@ -272,7 +271,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
-        fn every_encoding_is_undone(body in proptest::collection::vec(any::<u8>(), 0..4096)) {
+        fn every_encoding_round_trips(body in proptest::collection::vec(any::<u8>(), 0..4096)) {
             for encoding in ENCODINGS {
                 prop_assert_eq!(&inflate(BodyKind::Json, encoding, compress(encoding, &body)).unwrap()[..], &body[..]);
                 let block = snap::raw::Encoder::new().compress_vec(&body).unwrap();
@@ -286,7 +285,7 @@ mod tests {
         }
 
         #[test]
-        fn snappy_is_undone_as_a_block_and_as_a_stream(body in "[a-c]{0,200}|[ -~]{0,200}|.{0,2000}") {
+        fn snappy_block_and_stream_formats_round_trip(body in "[a-c]{0,200}|[ -~]{0,200}|.{0,2000}") {
             for sent in [compress(Encoding::Snappy, body.as_bytes()), framed(body.as_bytes())] {
                 prop_assert_eq!(inflate(BodyKind::Records, Encoding::Snappy, sent).unwrap(), body.as_bytes());
             }
@@ -302,7 +301,7 @@ mod tests {
         }
 
         #[test]
-        fn a_body_cut_short_is_refused(body in proptest::collection::vec(any::<u8>(), 1..512), cut in 1_usize..64) {
+        fn truncated_body_is_rejected(body in proptest::collection::vec(any::<u8>(), 1..512), cut in 1_usize..64) {
             for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd] {
                 let whole = compress(encoding, &body);
                 let kept = whole.len().saturating_sub(cut).max(1);
@@ -321,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_body_that_is_declared_as_snappy_stays_as_it_is() {
+    fn plain_body_declared_as_snappy_is_unchanged() {
         // `{` declares 123 bytes, and each `|` a literal of 32.
         let valid_block = format!("{{|{0}|{0}|{0}h{1}", "a".repeat(32), "a".repeat(27));
         assert!(snap::raw::Decoder::new().decompress_vec(valid_block.as_bytes()).is_ok());
@@ -339,14 +338,14 @@ mod tests {
     }
 
     #[test]
-    fn a_snappy_stream_that_is_cut_short_is_refused() {
+    fn truncated_snappy_stream_is_rejected() {
         let whole = framed(b"one line\nand another\n");
         let refused = inflate(BodyKind::Records, Encoding::Snappy, whole.slice(..whole.len() - 1)).unwrap_err();
         assert!(matches!(refused, ProtocolError::Damaged { .. }), "{refused}");
     }
 
     #[test]
-    fn bombs_are_refused_as_too_large() {
+    fn decompression_bombs_are_rejected_as_too_large() {
         let zeros = vec![0; REQUEST_INFLATED_BYTES_MAX + 1];
         assert_eq!(inflate(BodyKind::Json, Encoding::Snappy, framed(&zeros)), Err(TOO_LARGE));
         for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd, Encoding::Snappy] {
@@ -356,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_repeats_is_honest_however_far_it_inflates() {
+    fn high_compression_ratio_is_accepted() {
         let trace = "at com.example.Service.handle(Service.java:42)\n".repeat(800 * 60);
         for encoding in [Encoding::Gzip, Encoding::Deflate, Encoding::Zstd] {
             let sent = compress(encoding, trace.as_bytes());
@@ -366,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_that_there_is_no_room_for() {
+    fn decompression_fails_if_memory_cannot_be_reserved() {
         let lines = vec![b'a'; 4 << 20];
         let block = snap::raw::Encoder::new().compress_vec(&lines).unwrap();
         for (kind, encoding, sent) in [
@@ -391,14 +390,14 @@ mod tests {
     }
 
     #[test]
-    fn a_snappy_header_that_promises_too_much_is_refused_before_it_is_believed() {
+    fn snappy_header_with_an_excessive_length_is_rejected() {
         let claims_4_gib = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f, 0x00]);
         let refused = inflate(BodyKind::LokiProtobuf, Encoding::Identity, claims_4_gib).unwrap_err();
         assert!(matches!(refused, ProtocolError::TooLarge { .. }), "{refused}");
     }
 
     #[test]
-    fn a_zstd_frame_that_promises_too_much_or_needs_a_huge_window_is_refused() {
+    fn zstd_frame_with_an_excessive_size_or_window_is_rejected() {
         let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), 1).unwrap();
         encoder.window_log(27).unwrap();
         encoder.write_all(&vec![1; 4 << 20]).unwrap();
@@ -410,14 +409,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_after_a_deflate_stream_are_refused() {
+    fn trailing_data_after_a_deflate_stream_is_rejected() {
         let mut body = compress(Encoding::Deflate, b"hello").to_vec();
         body.push(0);
         assert!(inflate(BodyKind::Json, Encoding::Deflate, body.into()).is_err());
     }
 
     #[test]
-    fn headers_name_an_encoding_or_are_refused() {
+    fn content_encoding_header_is_parsed_or_rejected() {
         assert_eq!(Encoding::from_header(None).unwrap(), Encoding::Identity);
         assert_eq!(Encoding::from_header(Some(" SNAPPY ")).unwrap(), Encoding::Snappy);
         assert_eq!(Encoding::from_header(Some("GZip")).unwrap(), Encoding::Gzip);

@@ -1,12 +1,12 @@
-//! The export format of journald, as `systemd-journal-upload` sends it.
+//! The journald export format, as sent by `systemd-journal-upload`.
 //!
 //! ```text
-//! entry = field* "\n"
-//! field = NAME "=" text "\n"  |  NAME "\n" length (u64, little-endian) bytes "\n"
+//!   entry = field* "\n"
+//!   field = NAME "=" text "\n"  |  NAME "\n" length (u64, little-endian) bytes "\n"
 //! ```
 //!
-//! `MESSAGE` is the text, `_HOSTNAME` the label `host`. The service is the identifier, the unit or the command. What tells the place
-//! of an entry in its journal file is left out: the names that begin with two underscores.
+//! `MESSAGE` is the line, and `_HOSTNAME` becomes the `host` label. The service is the container name, syslog identifier, unit or command.
+//! Fields that start with two underscores describe the entry's position in the journal and are dropped.
 
 use bytes::Bytes;
 
@@ -23,19 +23,19 @@ fn damaged(what: &str) -> ProtocolError {
     ProtocolError::Damaged { encoding: "journal export", what: what.to_owned() }
 }
 
-/// Where the parts of a field are. A line break follows its value.
+/// The length of a field's name and the range of its value. A line break follows the value.
 pub(super) struct Field {
     name: usize,
     pub(super) value: std::ops::Range<usize>,
 }
 
-/// The field that these bytes begin with, whose first line has so many bytes; `None` where it goes on behind them.
+/// Parses the field at the start of `bytes`, whose first line is `line` bytes long. Returns `None` if the field is incomplete.
 pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<Field>, ProtocolError> {
     let name = bytes[..line].iter().take(256).take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
     match bytes[name] {
         b'=' if name > 0 => return Ok(Some(Field { name, value: name + 1..line })),
         b'\n' => {}
-        _ => return Err(damaged("a line is no NAME=value")),
+        _ => return Err(damaged("expected a NAME=value line")),
     }
     let Some(length) = bytes[line + 1..].first_chunk() else { return Ok(None) };
     let length = usize::try_from(u64::from_le_bytes(*length)).ok().filter(|length| *length <= REQUEST_BYTES_MAX);
@@ -43,7 +43,7 @@ pub(super) fn field(bytes: &[u8], line: usize) -> Result<Option<Field>, Protocol
         line + 9 + length.ok_or(ProtocolError::TooLarge { what: "bytes in a field", bound: REQUEST_BYTES_MAX })?;
     match bytes.get(end) {
         Some(b'\n') => Ok(Some(Field { name, value: line + 9..end })),
-        Some(_) => Err(damaged("a binary field is longer than it says")),
+        Some(_) => Err(damaged("a binary field is longer than its declared length")),
         None => Ok(None),
     }
 }
@@ -70,7 +70,7 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
     joiner.finish(gather)
 }
 
-/// The record of one whole entry.
+/// Decodes one complete entry.
 pub(super) fn single_record(entry: &[u8]) -> Option<RawRecord> {
     let mut record = None;
     each_entry(&Bytes::copy_from_slice(entry), |entry| {
@@ -92,7 +92,7 @@ fn each_entry(body: &Bytes, mut take: impl FnMut(Document) -> Result<(), Protoco
             continue;
         }
         let read = memchr::memchr(b'\n', &body[at..]).map_or(Ok(None), |line| field(&body[at..], line))?;
-        let Field { name, value } = read.ok_or_else(|| damaged("it ends within a field"))?;
+        let Field { name, value } = read.ok_or_else(|| damaged("the last field is truncated"))?;
         let text = judge::text(body, at + value.start..at + value.end);
         entry.push(judge::text(body, at..at + name), Some(Any::string(text)));
         at += value.end + 1;

@@ -1,6 +1,6 @@
-//! JSON objects over TCP, one on each line, as logstash-logback-encoder and Vector's socket sink send them.
+//! Newline-delimited JSON over TCP, as sent by logstash-logback-encoder and Vector's socket sink.
 //!
-//! The port sends no response, so a line that is not a JSON object is stored as text.
+//! The listener cannot send a response, so a line that is not a JSON object is stored as text.
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! Judges each record and each stream by itself, and gathers those that pass: the one place where the bounds on what
-//! clients send are held. Every stream gets `service_name` here, and every record passes [`normalize::finish`].
+//! Validates records and streams individually and collects those that pass. This is the only place that enforces the ingest limits, for all
+//! protocols.
 //!
-//! It does not know the form a body had; decoders hand it what they found.
+//! Every stream gets its `service_name` label here, and every record goes through [`normalize::finish`].
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -16,37 +16,37 @@ use crate::normalize::{self, ORIGINAL_TIMESTAMP, Repair, SERVICE_NAME, level_of_
 use crate::record::{Record, StreamRecords, Text};
 use crate::time::{Time, to_rfc3339};
 
-/// Tell the entries of `Intake::decisions` apart from the number of a record whose timestamp was refused.
+/// Flags that distinguish the events hashed into `Intake::decisions` from the plain number of a record with a rejected timestamp.
 const REPLACED: u64 = 1 << 62;
 const VERSION: u64 = 1 << 63;
 
-/// Labels that name the service only since decoding version 2.
+/// Labels that determine the service only since decoding version 2.
 const NEW_SERVICE_LABELS: [&str; 2] = ["k8s_container_name", "k8s_job_name"];
 
-/// The time that came with a record.
+/// The timestamp that a record was sent with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stamp {
     /// Nanoseconds since the Unix epoch.
     At(i64),
-    /// The same, from a client that may have meant another unit.
+    /// Nominally nanoseconds, but the client may have used another unit.
     Nanos(i64),
-    /// None came that is understood, and the protocol allows that: the record gets the time of intake.
+    /// No usable timestamp, in a protocol that allows this. The record gets the arrival time.
     Intake {
-        /// Whether one came all the same.
+        /// Whether a timestamp was present but unparseable.
         is_strange: bool,
     },
-    /// What came breaks this.
+    /// The timestamp is missing or invalid, so the record is rejected.
     Bad(RefusalReason),
 }
 
 impl Stamp {
-    /// That of a normalized record.
+    /// Converts the time of a normalized record.
     pub(super) fn of(time: Time) -> Self {
         time.nanos().map_or(Self::Intake { is_strange: time == Time::Invalid }, Self::At)
     }
 }
 
-/// The metadata of one record while it is read. A field too many is counted, not kept.
+/// Accumulates and validates a record's metadata. Fields beyond the limits are counted but not kept.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Metadata {
     fields: Vec<(Text, Text)>,
@@ -55,14 +55,14 @@ pub(super) struct Metadata {
 }
 
 impl Metadata {
-    /// Adds a field, or notes which bound it breaks.
+    /// Adds a field, or records which limit it exceeds.
     pub(super) fn push(&mut self, name: Text, value: Text) {
         if self.admits(self.fields.len(), &name, &value) {
             self.fields.push((name, value));
         }
     }
 
-    /// The same for all fields of a record at once.
+    /// Validates all fields of a record at once.
     pub(super) fn of(mut fields: Vec<(Text, Text)>) -> Self {
         let mut metadata = Self::default();
         let good = (0..).zip(&fields).take_while(|(at, (name, value))| metadata.admits(*at, name, value)).count();
@@ -70,7 +70,7 @@ impl Metadata {
         Self { fields, ..metadata }
     }
 
-    /// Whether a field keeps the bounds behind so many others.
+    /// Returns true if a field is within the limits, given that `others` fields precede it.
     fn admits(&mut self, others: usize, name: &Text, value: &Text) -> bool {
         self.bytes += name.len() + value.len();
         let reason = if name.is_empty() {
@@ -84,17 +84,17 @@ impl Metadata {
         } else {
             return true;
         };
-        // The first reason counts.
+        // Keep the first reason.
         self.broken.get_or_insert(reason);
         false
     }
 }
 
-/// Gathers the accepted records of one body.
+/// Validates the records of one body and collects the accepted ones.
 #[derive(Debug)]
 pub(super) struct Judge<'a> {
     acceptance: &'a Acceptance,
-    /// Whether [`Judge::record`] replaces an unusable timestamp instead of refusing the record.
+    /// Whether [`Judge::record`] replaces an unusable timestamp instead of rejecting the record.
     lenient: bool,
     newest: i64,
     records: usize,
@@ -117,10 +117,10 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The number of the next stream, from 1.
+    /// Counts a stream and returns its number, starting at 1.
     ///
     /// # Errors
-    /// `TooLarge` past `REQUEST_STREAMS_MAX`.
+    /// `TooLarge` if there are more than `REQUEST_STREAMS_MAX`.
     pub(super) fn stream(&mut self) -> Result<usize, ProtocolError> {
         self.streams += 1;
         if self.streams > REQUEST_STREAMS_MAX {
@@ -129,10 +129,10 @@ impl<'a> Judge<'a> {
         Ok(self.streams)
     }
 
-    /// Judges one record by itself; `None` where it is refused.
+    /// Validates one record. Returns `None` if it is rejected.
     ///
     /// # Errors
-    /// `TooLarge` past `REQUEST_RECORDS_MAX` and `REQUEST_FIELDS_MAX`.
+    /// `TooLarge` if the request exceeds `REQUEST_RECORDS_MAX` or `REQUEST_FIELDS_MAX`.
     pub(super) fn record(
         &mut self,
         at: BodyPosition,
@@ -148,7 +148,7 @@ impl<'a> Judge<'a> {
         Ok(self.judged(at, stamp, line, metadata)?.ok())
     }
 
-    /// The same, with the reason of a refusal.
+    /// Like `record`, but returns the rejection reason and never replaces a timestamp.
     pub(super) fn judged(
         &mut self,
         at: BodyPosition,
@@ -181,7 +181,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Counts a record that was refused before it could be judged.
+    /// Counts a record that was rejected before validation.
     pub(super) fn unreadable(&mut self, refusal: Refusal) -> Result<(), ProtocolError> {
         self.count(0)?;
         self.refuse(refusal, 1);
@@ -208,7 +208,7 @@ impl<'a> Judge<'a> {
                 None => timestamp,
             },
             Stamp::Intake { is_strange } => {
-                // A time without a zone is unreadable only while it lies ahead, so the clock decides this too.
+                // A timestamp without a zone is invalid only while it is in the future, so this outcome depends on the clock too.
                 if is_strange {
                     self.decided(REPLACED | self.records as u64);
                 }
@@ -227,31 +227,30 @@ impl<'a> Judge<'a> {
         Err(reason)
     }
 
-    /// Whether a time is too far ahead of the nodes' clocks.
+    /// Returns true if a timestamp is too far ahead of the nodes' clocks.
     pub(super) fn is_ahead(&self, timestamp: i64) -> bool {
         timestamp > self.newest
     }
 
-    /// Replaces the next record's timestamp by the time of arrival if it is unusable. Returns the field that keeps the original.
+    /// Replaces the next record's timestamp with the arrival time if it is unusable. Returns a field with the original.
     pub(super) fn retime(&mut self, stamp: &mut Stamp) -> Option<(Text, Text)> {
         let (original, repair) = match *stamp {
             Stamp::Nanos(time) if unit(time, self.acceptance.now).is_some() => (time, Repair::InvalidTimestamp),
             Stamp::At(time) | Stamp::Nanos(time) if self.is_ahead(time) => (time, Repair::TimestampTooNew),
             Stamp::At(_) | Stamp::Nanos(_) | Stamp::Intake { .. } | Stamp::Bad(_) => return None,
         };
-        // The record still counts as sent with a time, so an equal body is still a retry.
+        // The record still counts as having a timestamp, so an identical body is still treated as a retry.
         *stamp = Stamp::At(self.acceptance.now);
         self.decided(REPLACED | (self.records as u64 + 1));
         self.repaired(repair);
         Some((ORIGINAL_TIMESTAMP, to_rfc3339(original).into()))
     }
 
-    /// Counts a repair.
     pub(super) fn repaired(&mut self, repair: Repair) {
         *self.intake.refusals.repairs.entry(repair).or_default() += 1;
     }
 
-    /// Notes that an earlier release may decode this body to other records.
+    /// Records that an earlier release may decode this body differently.
     pub(super) fn depends_on_version(&mut self) {
         self.decided(VERSION | DECODING_VERSION);
     }
@@ -260,8 +259,8 @@ impl<'a> Judge<'a> {
         self.intake.decisions = xxh3_64_with_seed(&what.to_le_bytes(), self.intake.decisions).max(1);
     }
 
-    /// Takes records that were judged into their stream, or refuses all of them with it. A stream that says the same
-    /// labels as the one before it continues that one.
+    /// Adds validated records to their stream, or rejects them all if the labels are invalid. Merges with the previous stream if the labels
+    /// are equal.
     pub(super) fn close(
         &mut self,
         stream: usize,
@@ -284,7 +283,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Counts records of a stream as accepted, and completes each.
+    /// Counts a stream's records as accepted and finalizes each.
     pub(super) fn accept(&mut self, labels: &Labels, records: &mut [Record]) {
         self.intake.accepted += records.len();
         let stated = level_of_fields(labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
@@ -307,7 +306,7 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// The unit in which a time that is half a century off would be of these years.
+/// If a timestamp is more than 50 years off, returns the unit in which it would be within five years of now.
 fn unit(timestamp: i64, now: i64) -> Option<&'static str> {
     const YEAR: u64 = 365 * 86_400 * 1_000_000_000;
     let is_far = now.abs_diff(timestamp) > 50 * YEAR;
@@ -316,7 +315,7 @@ fn unit(timestamp: i64, now: i64) -> Option<&'static str> {
     units.filter(|_| is_far).find(|(factor, _)| near(*factor)).map(|(_, unit)| unit)
 }
 
-/// Judges the labels that came with a stream and adds `service_name`, which a stream without any has as well.
+/// Validates a stream's labels and adds `service_name`, even if there are no labels.
 pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<Labels, RefusalReason> {
     let present =
         || pairs.iter().map(|(name, value)| (name.as_ref(), value.as_ref())).filter(|pair| !pair.1.is_empty());
@@ -341,7 +340,7 @@ pub(super) fn labels<N: AsRef<str>, V: AsRef<str>>(pairs: &[(N, V)]) -> Result<L
     Ok(Labels::new(present().chain(added)))
 }
 
-/// Bytes of a body as text; what is not UTF-8 becomes U+FFFD.
+/// Converts part of a body to text, replacing invalid UTF-8 with U+FFFD.
 pub(super) fn text(body: &Bytes, range: std::ops::Range<usize>) -> Text {
     Text::from_utf8(body.slice(range.clone()))
         .unwrap_or_else(|| String::from_utf8_lossy(&body[range]).into_owned().into())

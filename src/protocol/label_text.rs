@@ -1,16 +1,16 @@
-//! Label text as clients write it: `{name="value", other=`value`}`, with the string literals of LogQL, which are Go's.
+//! Parses label strings such as `{name="value", other="value"}`. Values use LogQL's string literals, which are Go's, including backticks.
 //!
-//! It reads and nothing more: bounds, names and duplicates are judged elsewhere.
+//! This module only parses. Limits and duplicates are checked elsewhere.
 
 use std::borrow::Cow;
 use std::fmt;
 
-/// Where label text stops being label text.
+/// A syntax error in a label string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LabelTextError {
-    /// The byte, counted from 0.
+    /// The zero-based byte offset.
     pub at: usize,
-    /// What stands there no longer makes sense because this was expected.
+    /// A description of the expected token.
     pub expected: &'static str,
 }
 
@@ -22,7 +22,7 @@ impl fmt::Display for LabelTextError {
 
 impl std::error::Error for LabelTextError {}
 
-/// The pairs in the order they stand. A trailing comma is allowed, as in Loki.
+/// Parses a label string into its pairs, in order. A trailing comma is allowed, as in Loki.
 pub fn parse_labels(text: &str) -> Result<Vec<(&str, Cow<'_, str>)>, LabelTextError> {
     let mut cursor = Cursor { text, at: 0 };
     let mut pairs = Vec::with_capacity(8);
@@ -55,7 +55,7 @@ impl<'a> Cursor<'a> {
         LabelTextError { at: self.at, expected }
     }
 
-    /// The next byte that is no white space.
+    /// Skips whitespace and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         let bytes = self.text.as_bytes();
         while bytes.get(self.at).is_some_and(u8::is_ascii_whitespace) {
@@ -110,7 +110,7 @@ impl<'a> Cursor<'a> {
         Ok(Cow::Owned(value))
     }
 
-    /// The rest of a value in double quotes, from its first escape on, through the closing quote.
+    /// Parses the rest of a double-quoted value, from its first escape through the closing quote.
     fn escaped(&mut self, value: &mut String) -> Result<(), LabelTextError> {
         loop {
             let rest = &self.text[self.at..];
@@ -153,9 +153,9 @@ impl<'a> Cursor<'a> {
         Ok(character)
     }
 
-    /// A character by its number. Numbers of single bytes above 0x7f would not be UTF-8, so `most` ends there.
+    /// Parses a numeric escape of `count` digits. For byte escapes, `most` is 0x7f, because higher bytes would not be valid UTF-8.
     fn digits(&self, digits: &[u8], count: usize, radix: u32, most: u32) -> Result<char, LabelTextError> {
-        let error = self.error("an escape that names a character");
+        let error = self.error("an escape for a valid character");
         let mut number = 0_u32;
         for digit in digits.get(..count).ok_or(error)? {
             let digit = char::from(*digit).to_digit(radix).ok_or(error)?;
@@ -183,7 +183,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn labels_are_read_as_they_are_written(
+        fn labels_round_trip(
             pairs in proptest::collection::btree_map("[a-zA-Z_][a-zA-Z0-9_]{0,8}", "(?s).{1,12}", 0..6),
         ) {
             let labels = Labels::new(pairs);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_are_those_of_logql() {
+    fn string_literals_follow_logql_syntax() {
         let read = pairs(r#" { a = "x" , b=`raw \n "q"`, c="t\t\"\\\x41\101\u00e9\U0001F600", } "#).unwrap();
         let want = [("a", "x"), ("b", r#"raw \n "q""#), ("c", "t\t\"\\AA\u{e9}\u{1f600}")];
         assert_eq!(read, want.map(|(name, value)| (name.to_string(), value.to_string())));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_its_column() {
+    fn errors_report_their_position() {
         for (text, at) in [
             ("", 0),
             ("a", 0),

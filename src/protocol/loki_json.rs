@@ -1,14 +1,14 @@
-//! A Loki push in JSON, read as a stream: no tree of values is built, and a line without escapes stays where it is.
+//! A streaming decoder for Loki pushes in JSON. It builds no value tree, and does not copy lines without escapes.
 //!
 //! ```text
-//! {"streams": [{"stream": {"name": "value", ..}, "values": [["<ns>", "line"], ["<ns>", "line", {"name": "value"}], ..]}]}
-//! {"streams": [{"labels": "{name=\"value\"}", "entries": [{"ts": "<RFC 3339>", "line": "line"}, ..]}]}
+//!   {"streams": [{"stream": {"name": "value", ..}, "values": [["<ns>", "line"], ["<ns>", "line", {"name": "value"}], ..]}]}
+//!   {"streams": [{"labels": "{name=\"value\"}", "entries": [{"ts": "<RFC 3339>", "line": "line"}, ..]}]}
 //! ```
 //!
-//! The second form is that of the legacy path. Fields with other names are skipped, but a body without records because its fields are
-//! misnamed is refused. Nanoseconds are a string: as a number they lose digits in half the languages that would write them. Values of
-//! other kinds, where text should stand, become text; what is no Unicode becomes U+FFFD. Go clients write `null` for an empty list, so
-//! `null` in place of a list, a stream or an entry is skipped.
+//! The second form is the legacy API. Unknown fields are skipped, but a body that has no records because of misnamed fields is rejected.
+//! Nanoseconds must be a string, because many languages lose precision with such large numbers. Other values are converted to text where
+//! text is expected, and invalid Unicode becomes U+FFFD. Go clients write `null` for an empty list, so `null` in place of a list, stream or
+//! entry is skipped.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -51,12 +51,12 @@ fn read(body: &Bytes, judge: Judge<'_>) -> Result<Intake, ProtocolError> {
 struct Reading<'a> {
     judge: Judge<'a>,
     body: &'a Bytes,
-    /// Why reading stopped, where that was not the JSON's fault.
+    /// The error that stopped decoding, if it was not a JSON error.
     stopped: Option<ProtocolError>,
 }
 
 impl Reading<'_> {
-    /// Carries an error past serde, which only knows its own.
+    /// Saves a [`ProtocolError`] and converts it to a serde error, which cannot carry it.
     fn stop<T, E: Error>(&mut self, result: Result<T, ProtocolError>) -> Result<T, E> {
         result.map_err(|error| {
             let message = E::custom(&error);
@@ -65,13 +65,13 @@ impl Reading<'_> {
         })
     }
 
-    /// A value that should be text, so many levels deep.
+    /// Returns a seed that reads any value as text, at this nesting depth.
     fn text(&self, depth: usize) -> AnyText<'_> {
         AnyText { body: self.body, depth }
     }
 }
 
-/// Defines a seed that deserializes as what its visitor visits.
+/// Implements `DeserializeSeed` for a visitor by calling the given `Deserializer` method.
 macro_rules! seed {
     ($name:ident, $value:ty, $method:ident) => {
         impl<'de> DeserializeSeed<'de> for $name<'_, '_> {
@@ -84,7 +84,7 @@ macro_rules! seed {
     };
 }
 
-/// What the inner seed reads, or `None` for `null`.
+/// Wraps a seed to yield `None` for `null`.
 struct Nullable<S>(S);
 
 impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
@@ -111,7 +111,7 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
     }
 }
 
-/// The whole body.
+/// Visits the top-level object.
 struct Push<'r, 'a>(&'r mut Reading<'a>);
 
 seed!(Push, (), deserialize_map);
@@ -137,7 +137,6 @@ impl<'de> Visitor<'de> for Push<'_, '_> {
     }
 }
 
-/// The name of a field.
 #[derive(Deserialize)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -155,7 +154,7 @@ impl<'de> Visitor<'de> for Streams<'_, '_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut streams: A) -> Result<(), A::Error> {
         while let Some(stream) = streams.next_element_seed(Nullable(Stream(&mut *self.0)))? {
             if stream.is_none() {
-                // It keeps its number, so that errors name the streams after it by their position in the body.
+                // A null stream still gets a number, so that errors refer to later streams by their position in the body.
                 let numbered = self.0.judge.stream();
                 self.0.stop::<_, A::Error>(numbered)?;
             }
@@ -213,14 +212,14 @@ fn labels_of_text(text: &str) -> Result<Labels, (RefusalReason, Option<usize>)> 
     judge::labels(&pairs).map_err(|reason| (reason, None))
 }
 
-/// The records of one stream so far.
+/// The records of the current stream.
 struct Records {
     stream: usize,
     read: usize,
     accepted: Vec<Record>,
 }
 
-/// `values` or `entries`.
+/// Visits the `values` or `entries` array.
 struct List<'r, 'a, 's> {
     reading: &'r mut Reading<'a>,
     records: &'s mut Records,
@@ -262,7 +261,7 @@ impl<'de> Visitor<'de> for List<'_, '_, '_> {
 
 type RawRecord = (Stamp, Text, Metadata);
 
-/// `["<ns>", "line"]`, with an object of metadata as a third item.
+/// Visits `["<ns>", "line"]`, with an optional metadata object as the third item.
 struct Tuple<'r, 'a>(&'r mut Reading<'a>);
 
 seed!(Tuple, RawRecord, deserialize_seq);
@@ -286,7 +285,7 @@ impl<'de> Visitor<'de> for Tuple<'_, '_> {
     }
 }
 
-/// Whole nanoseconds in a string. Another value refuses its record alone.
+/// Visits a string of integer nanoseconds. Any other scalar rejects only its own record.
 struct Nanos;
 
 impl<'de> DeserializeSeed<'de> for Nanos {
@@ -331,7 +330,7 @@ fn metadata_of(fields: Vec<(Text, Text)>) -> Metadata {
     metadata
 }
 
-/// An object of labels or of metadata, in the order they stand. Null is absent.
+/// Visits an object of labels or metadata, preserving order. Null values are omitted.
 struct Fields<'a> {
     body: &'a Bytes,
     depth: usize,
@@ -361,7 +360,7 @@ impl<'de> Visitor<'de> for Fields<'_> {
         let (name_in, any) =
             (TextIn { body: self.body, expected: "a name" }, AnyText { body: self.body, depth: self.depth });
         while let Some(name) = fields.next_key_seed(name_in)? {
-            // One more than the bound is enough to refuse them all.
+            // One field over the limit is enough for validation to reject them.
             if let Some(value) = fields.next_value_seed(any)?.filter(|_| found.len() <= METADATA_FIELDS_MAX) {
                 found.push((name, value.text));
             }
@@ -370,7 +369,7 @@ impl<'de> Visitor<'de> for Fields<'_> {
     }
 }
 
-/// `{"ts": "<RFC 3339>", "line": "line"}`.
+/// Visits `{"ts": "<RFC 3339>", "line": "line"}`.
 struct Entry<'r, 'a>(&'r mut Reading<'a>);
 
 seed!(Entry, RawRecord, deserialize_map);
@@ -431,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_null_timestamp_refuses_its_record_at_its_position_in_the_body() {
+    fn null_timestamp_rejects_its_record_and_reports_its_position() {
         let intake = decoded(r#"{"streams":[null,{"labels":"{a=\"b\"}","entries":[null,{"ts":null,"line":"x"}]}]}"#);
         let refusal = &intake.refusals.named[0];
         assert_eq!(refusal.at, BodyPosition::Entry { stream: 2, entry: 2 });

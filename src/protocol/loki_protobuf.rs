@@ -1,15 +1,14 @@
-//! A Loki push in protobuf, already out of its snappy block.
+//! Decodes a Loki push in protobuf, after snappy decompression.
 //!
 //! ```text
-//! PushRequest   1 streams: Stream*
-//! Stream        1 labels: string   2 entries: Entry*   3 hash: uint64, not read
-//! Entry         1 timestamp: Timestamp   2 line: string   3 metadata: Pair*   4 parsed: Pair*, not read
-//! Timestamp     1 seconds: int64   2 nanos: int32
-//! Pair          1 name: string   2 value: string
+//!   PushRequest   1 streams: Stream*
+//!   Stream        1 labels: string   2 entries: Entry*   3 hash: uint64, ignored
+//!   Entry         1 timestamp: Timestamp   2 line: string   3 metadata: Pair*   4 parsed: Pair*, ignored
+//!   Timestamp     1 seconds: int64   2 nanos: int32
+//!   Pair          1 name: string   2 value: string
 //! ```
 //!
-//! As in all of protobuf, a field that is not repeated may come again, and the last one counts; fields with other
-//! numbers are skipped.
+//! As usual in protobuf, the last occurrence of a non-repeated field wins, and unknown fields are skipped.
 
 use std::ops::Range;
 
@@ -34,7 +33,7 @@ pub(super) fn decode(body: &Bytes, mut judge: Judge<'_>) -> Result<Intake, Proto
     Ok(judge.finish())
 }
 
-/// The labels may come after the entries, so the message is walked over once before its entries are read.
+/// Decodes one stream in two passes, because the labels may come after the entries.
 fn stream(judge: &mut Judge<'_>, body: &Bytes, message: Range<usize>) -> Result<(), ProtocolError> {
     let stream = judge.stream()?;
     let (mut text, mut entries) = (message.start..message.start, 0_usize);
@@ -59,7 +58,7 @@ fn stream(judge: &mut Judge<'_>, body: &Bytes, message: Range<usize>) -> Result<
 }
 
 fn labels(text: &str) -> Result<Labels, (RefusalReason, Option<usize>)> {
-    // A pusher without labels may say nothing at all.
+    // A client may omit the labels field entirely.
     let text = if text.is_empty() { "{}" } else { text };
     let pairs = parse_labels(text).map_err(|error| (RefusalReason::InvalidLabels, Some(error.at + 1)))?;
     judge::labels(&pairs).map_err(|reason| (reason, None))

@@ -1,9 +1,8 @@
-//! From bytes that clients send to records: `inflate` undoes encodings, `decode` reads a body, each record judged by
-//! itself against the bounds of `limits`.
+//! Decodes ingest requests into records. `inflate` decompresses a body, and `decode` parses it and validates each record against `limits`.
 //!
-//! A body that cannot be read is a [`ProtocolError`]. On Loki's push and the native route, a record that breaks a bound is a
-//! [`Refusal`], and the rest of the body stands. Senders of other protocols cannot act on that, so their records get a [`Repair`].
-//! This room does not know where records go, nor what an answer looks like on the wire.
+//! An unreadable body is a [`ProtocolError`]. In a Loki push or on the native route, a record that exceeds a limit is rejected with a
+//! [`Refusal`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
+//! Routing records and encoding responses are handled elsewhere.
 
 mod chunk;
 mod datadog;
@@ -54,60 +53,57 @@ use crate::normalize::Repair;
 use crate::reader::Manner;
 use crate::record::StreamRecords;
 
-/// The answer header that names the shards a push touched, separated by commas.
+/// The response header with a comma-separated list of the shards that a push wrote to.
 pub const SHARDS_HEADER: &str = "x-millpond-shards";
 
-/// The request header that asks Loki's push to treat a sender like those of other protocols: see [`Preset::lenient`].
+/// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`Preset::lenient`].
 pub const LENIENT_HEADER: &str = "x-millpond-lenient";
 
-/// Raise this whenever a body decodes to other records than before. A shard knows a part by key and number only, so a retry across an
-/// upgrade would be skipped although its parts differ. With the version in the key it is stored again.
+/// Increment this whenever a body decodes to different records than in the previous release. A shard deduplicates parts by key and part
+/// number only, so it would skip a retry across an upgrade even though the parts differ. With the version in the key, the retry is stored.
 pub const DECODING_VERSION: u64 = 2;
 
-/// What a body holds.
+/// The protocol and format of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyKind {
-    /// A Loki `PushRequest`, a snappy block of protobuf.
+    /// A snappy-compressed Loki `PushRequest` in protobuf.
     LokiProtobuf,
     /// A Loki push in JSON.
     LokiJson,
-    /// JSON objects, the native form.
+    /// JSON objects in the native format.
     Json,
-    /// Whatever its first record looks like: JSON objects, or lines of text.
+    /// JSON objects or text lines, detected from the first record.
     Records,
     /// OpenTelemetry logs in protobuf.
     OtlpProtobuf,
-    /// The same as the message of a gRPC call.
+    /// OpenTelemetry logs in a gRPC message.
     OtlpGrpc,
     /// OpenTelemetry logs in JSON.
     OtlpJson,
-    /// A bulk request of Elasticsearch.
+    /// An Elasticsearch bulk request.
     Bulk,
-    /// One document of Elasticsearch.
+    /// A single Elasticsearch document.
     Document,
-    /// Events for Splunk's collector.
+    /// Splunk HTTP Event Collector (HEC) events.
     Splunk,
-    /// Raw text for it.
+    /// Raw text for the Splunk HEC.
     SplunkRaw,
-    /// Datadog's logs.
+    /// Datadog logs.
     Datadog,
     /// GELF messages.
     Gelf,
-    /// Entries of journald.
+    /// The journald export format.
     Journal,
     /// Syslog messages.
     Syslog,
     /// Fluent forward messages.
     Forward,
-    /// JSON objects from a port, one on each line.
+    /// Newline-delimited JSON objects from a TCP listener.
     JsonLines,
 }
 
 impl BodyKind {
-    /// That of an OTLP request over HTTP, by its `Content-Type`.
-    ///
-    /// # Errors
-    /// It is neither of the two.
+    /// Selects the format of an OTLP/HTTP request by its `Content-Type`, which must be JSON or protobuf.
     pub fn of_otlp(content_type: Option<&str>) -> Result<Self, ProtocolError> {
         match media_type(content_type)?.to_ascii_lowercase().as_str() {
             "application/json" => Ok(Self::OtlpJson),
@@ -116,13 +112,13 @@ impl BodyKind {
         }
     }
 
-    /// What a Loki push holds, by its `Content-Type`: JSON, or protobuf for every other type that parses.
+    /// Selects the format of a Loki push by its `Content-Type`. Every well-formed type other than JSON means protobuf.
     pub fn of_push(content_type: Option<&str>) -> Result<Self, ProtocolError> {
         let media = media_type(content_type)?;
         if media.eq_ignore_ascii_case("application/json") { Ok(Self::LokiJson) } else { Ok(Self::LokiProtobuf) }
     }
 
-    /// What the native endpoint was sent: JSON under one of its names, else what its content says.
+    /// Selects the format for the native endpoint: JSON for the JSON media types, and content detection for generic or missing ones.
     pub fn of_records(content_type: Option<&str>) -> Result<Self, ProtocolError> {
         const JSON: [&str; 5] = [
             "application/x-ndjson",
@@ -133,7 +129,7 @@ impl BodyKind {
         ];
         const ANY: [&str; 3] = [
             "application/octet-stream",
-            "application/x-www-form-urlencoded", // what curl --data-binary says of any body
+            "application/x-www-form-urlencoded", // the default of curl --data-binary
             "text/plain",
         ];
         if content_type.is_none() {
@@ -151,7 +147,7 @@ impl BodyKind {
     }
 }
 
-/// The media type without its parameters.
+/// Returns the media type without its parameters.
 fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
     let whole = content_type.ok_or(ProtocolError::NoContentType)?;
     let media = whole.split(';').next().unwrap_or_default().trim();
@@ -164,75 +160,74 @@ fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
     Err(ProtocolError::UnknownContentType { name: whole.chars().take(64).collect() })
 }
 
-/// Against what timestamps are judged.
+/// The bounds that timestamps are validated against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acceptance {
-    /// The time of a record that came without one, in nanoseconds since the Unix epoch.
+    /// The timestamp for records that have none, in nanoseconds since the Unix epoch.
     pub now: i64,
-    /// No clock that can be right shows more. A record may lie a little ahead of it.
+    /// The latest time that any correct clock could show. Timestamps may be slightly ahead of it.
     pub latest: i64,
-    /// The oldest timestamp that retention leaves; `None` where nothing expires.
+    /// The oldest timestamp within retention. `None` if retention is unlimited.
     pub oldest: Option<i64>,
 }
 
-/// What a body came to.
+/// The result of decoding a request body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Intake {
     /// The accepted records, by stream, in the order they were sent.
     pub streams: Vec<StreamRecords>,
-    /// The others.
+    /// The rejected records.
     pub refusals: Refusals,
-    /// How many records were accepted.
+    /// The number of accepted records.
     pub accepted: usize,
-    /// Bytes of their lines and of the metadata they were sent with.
+    /// The size of the accepted lines and their original metadata.
     pub bytes_accepted: usize,
-    /// Whether every accepted record was sent with its timestamp; only then may a body's hash stand for a retry.
+    /// Whether every accepted record had its own timestamp. Only then can an identical body be treated as a retry.
     pub every_record_timed: bool,
-    /// A digest of what else decided these records, beside the body: the decoding version, and which timestamps were refused or
-    /// replaced. A retry with another digest is another request. It is 0 if the first release decodes the body to the same records.
+    /// A hash of the inputs other than the body that affected the result: the decoding version, and which timestamps were rejected or
+    /// replaced. A retry with a different hash counts as a new request. It is 0 if the first release decodes the body to the same records.
     pub decisions: u64,
-    /// Records that have keys of their own. They count as accepted and are not in `streams`.
+    /// Records with their own deduplication key. They count as accepted but are not in `streams`.
     pub keyed: Vec<Keyed>,
-    /// Every record of a request that is answered item by item.
+    /// The per-item results, for protocols whose response lists every item.
     pub items: Vec<Item>,
 }
 
-/// A record that is stored once under its key, whichever requests bring it.
+/// A record that is deduplicated by its own key, across requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyed {
-    /// Its place among the items.
+    /// Its index in `Intake::items`.
     pub item: usize,
-    /// Its key.
     pub key: String,
-    /// Its stream, with this record alone.
+    /// Its stream, containing only this record.
     pub stream: StreamRecords,
 }
 
-/// The refused records of one body: counted by reason, the first few named.
+/// The rejected and repaired records of one body, counted by reason, with details for the first few rejections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Refusals {
-    /// The first `REFUSALS_NAMED_MAX`.
+    /// The first `REFUSALS_NAMED_MAX` rejections.
     pub named: Vec<Refusal>,
-    /// Records refused, by reason.
+    /// The number of rejected records, by reason.
     pub counts: BTreeMap<RefusalReason, usize>,
-    /// Records that were accepted, but not their times, which nobody understands: they are fields, and the records have the time of intake.
+    /// The number of accepted records with an unparseable timestamp. They get the arrival time and keep the original as a field.
     pub strange_times: usize,
-    /// Records that were changed so that they could be accepted, by reason.
+    /// The number of repaired records, by reason.
     pub repairs: BTreeMap<Repair, usize>,
 }
 
 impl Refusals {
-    /// All refused records.
+    /// Returns the number of rejected records.
     pub fn total(&self) -> usize {
         self.counts.values().sum()
     }
 
-    /// Whether nothing was refused.
+    /// Returns true if no record was rejected.
     pub fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// Adds those of a later piece of the same request, before which there were so many records.
+    /// Merges the rejections from a later part of the same request. `records` is the number of records before that part.
     pub fn append(&mut self, later: Self, records: usize) {
         later.counts.into_iter().for_each(|(reason, count)| *self.counts.entry(reason).or_default() += count);
         for mut refusal in later.named {
@@ -252,34 +247,32 @@ impl Refusals {
 }
 
 impl fmt::Display for Refusals {
-    /// A line for each one named, and one for those that are not.
+    /// Writes one line per listed rejection, and a note if there may be more.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} records refused:", self.total())?;
         for refusal in &self.named {
             writeln!(f, "{refusal}")?;
         }
         if self.named.len() >= REFUSALS_NAMED_MAX {
-            writeln!(f, "only the first {REFUSALS_NAMED_MAX} are named")?;
+            writeln!(f, "only the first {REFUSALS_NAMED_MAX} are listed")?;
         }
         Ok(())
     }
 }
 
-/// Where in a body something was refused. Everything counts from 1.
+/// The position of a rejected item in a body. All numbers start at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BodyPosition {
-    /// A whole stream of a push.
+    /// A whole stream in a Loki push.
     Stream(usize),
-    /// One entry of a stream of a push.
+    /// One entry in a Loki push.
     Entry {
-        /// The stream.
         stream: usize,
-        /// The entry in it.
         entry: usize,
     },
     /// A line of NDJSON.
     Line(usize),
-    /// A record, from 1.
+    /// A record in any other protocol.
     Record(usize),
 }
 
@@ -294,14 +287,12 @@ impl fmt::Display for BodyPosition {
     }
 }
 
-/// One record, or one stream of records, that was not accepted.
+/// A rejected record or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Where it was.
     pub at: BodyPosition,
-    /// The byte of the line, or of the stream's label text, counted from 1, where that is known.
+    /// The byte position in the line or label string, starting at 1, if known.
     pub column: Option<usize>,
-    /// What it broke.
     pub reason: RefusalReason,
 }
 
@@ -314,51 +305,46 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// What a refused record broke.
+/// The reason a record was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RefusalReason {
-    /// A record that is no JSON object where it must be one, or nests too deep.
+    /// The record is not a valid JSON object, or is nested too deeply.
     Malformed,
-    /// No timestamp where the protocol demands one.
+    /// The protocol requires a timestamp, and there is none.
     MissingTimestamp,
-    /// A timestamp that is no time, or lies outside the years 1677 to 2262.
+    /// The timestamp is unparseable or outside the years 1677 to 2262.
     InvalidTimestamp,
-    /// A timestamp that is half a century off, and right in this unit.
+    /// The timestamp is over 50 years off, but would be plausible in this unit.
     TimestampUnit(&'static str),
-    /// A timestamp too far ahead of the nodes' clocks.
+    /// The timestamp is too far ahead of the nodes' clocks.
     TimestampTooNew,
-    /// A timestamp older than the retention.
+    /// The timestamp is older than the retention period.
     TimestampTooOld,
-    /// A line over its bound.
     LineTooLong,
-    /// Labels that do not parse, or a name that no label may have.
+    /// The labels do not parse, or a label name is invalid.
     InvalidLabels,
-    /// A label name that comes twice.
     DuplicateLabel,
-    /// More labels than a stream may have.
     TooManyLabels,
-    /// A label's or metadata field's name over its bound.
+    /// A label or metadata field name is too long.
     NameTooLong,
-    /// A label's or metadata field's value over its bound.
+    /// A label or metadata field value is too long.
     ValueTooLong,
-    /// A metadata field without a name.
+    /// A metadata field has an empty name.
     EmptyName,
-    /// More metadata fields than a record may have.
     TooManyFields,
-    /// More bytes of metadata than a record may have.
     MetadataTooLarge,
-    /// It lacks the field that holds its text.
+    /// The named field, which holds the log line, is missing.
     Missing(&'static str),
-    /// It does not have the form of its protocol.
+    /// The record is not valid in its protocol.
     Unreadable(&'static str),
-    /// It would change or remove another record.
+    /// The item would update or delete an existing record.
     AppendOnly,
-    /// Its stream is one too many for its tenant.
+    /// The record's stream would exceed the tenant's stream limit.
     TooManyStreams,
 }
 
 impl RefusalReason {
-    /// Its value of the label `reason` in metrics.
+    /// Returns the value for the `reason` metric label.
     pub fn metric(self) -> &'static str {
         match self {
             Self::Malformed | Self::Missing(_) | Self::Unreadable(_) => "malformed",
@@ -388,22 +374,22 @@ impl fmt::Display for RefusalReason {
             Self::Malformed => f.write_str("no JSON object that can be read"),
             Self::Missing(name) => write!(f, "it has no `{name}`"),
             Self::Unreadable(why) => f.write_str(why),
-            Self::AppendOnly => f.write_str("records are never changed or deleted: send them with `create` or `index`"),
+            Self::AppendOnly => f.write_str("records cannot be updated or deleted: use the `create` or `index` action"),
             Self::TooManyStreams => {
                 f.write_str("the tenant would have too many streams in a shard; use fewer label values")
             }
             Self::MissingTimestamp => f.write_str("no timestamp"),
             Self::InvalidTimestamp => {
-                f.write_str("the timestamp is neither RFC 3339 nor whole nanoseconds in a string")
+                f.write_str("the timestamp must be a string with RFC 3339 or integer nanoseconds")
             }
             Self::TimestampUnit(unit) => write!(f, "the timestamp looks like {unit}; nanoseconds are expected"),
             Self::TimestampTooNew => {
                 write!(f, "the timestamp is more than {} s ahead of the nodes' clocks", TIMESTAMP_AHEAD_MAX.as_secs())
             }
-            Self::TimestampTooOld => f.write_str("the timestamp is older than the retention"),
+            Self::TimestampTooOld => f.write_str("the timestamp is older than the retention period"),
             Self::LineTooLong => write!(f, "the line has more than {LINE_BYTES_MAX} bytes"),
-            Self::InvalidLabels => f.write_str("labels are written {name=\"value\"}, names [a-zA-Z_][a-zA-Z0-9_]*"),
-            Self::DuplicateLabel => f.write_str("a label name comes twice"),
+            Self::InvalidLabels => f.write_str("invalid labels: expected {name=\"value\"} with names matching [a-zA-Z_][a-zA-Z0-9_]*"),
+            Self::DuplicateLabel => f.write_str("duplicate label name"),
             Self::TooManyLabels => write!(f, "a stream has more than {LABELS_MAX} labels"),
             Self::NameTooLong => write!(f, "a name has more than {LABEL_NAME_BYTES_MAX} bytes"),
             Self::ValueTooLong => write!(f, "a value has more than {LABEL_VALUE_BYTES_MAX} bytes"),
@@ -414,66 +400,63 @@ impl fmt::Display for RefusalReason {
     }
 }
 
-/// Why a whole body was refused.
+/// An error that rejects a whole request body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The encoding's own bytes are damaged.
+    /// The compression or framing is corrupt.
     #[error("the body is not valid {encoding}: {what}")]
     Damaged {
-        /// Which encoding.
         encoding: &'static str,
-        /// What its decoder said.
+        /// The decoder's error message.
         what: String,
     },
     /// The protobuf message is malformed.
     #[error("malformed protobuf at byte {at}: {what}")]
     Protobuf {
-        /// The byte of the decompressed body, from 0.
+        /// The zero-based offset in the decompressed body.
         at: usize,
-        /// What was wrong.
         what: &'static str,
     },
-    /// The JSON text is malformed or not of the form that a push has.
+    /// The JSON is invalid or does not have the expected structure.
     #[error("malformed JSON: {what}")]
     Json {
-        /// What was wrong, with line and column.
+        /// The parser's message, with line and column.
         what: String,
     },
-    /// The body breaks a bound on its size.
+    /// The body exceeds a size limit.
     #[error("the request is too large: more than {bound} {what}")]
     TooLarge {
-        /// What there was too much of.
+        /// The unit of the limit, such as "records".
         what: &'static str,
-        /// The bound.
         bound: usize,
     },
-    /// The tenant sends more than it may.
-    #[error("this tenant sends more than it may: send it again in {seconds} s, whole")]
+    /// The tenant exceeded its rate limit.
+    #[error("tenant rate limit exceeded: resend the whole request in {seconds} s")]
     TooFast {
-        /// When there is room for it.
+        /// The time until the request would be allowed.
         seconds: u64,
     },
-    /// The node has no memory left for what the body inflates to.
-    #[error("the node has no memory for this request now; send it again, whole")]
+    /// The node lacks the memory to decompress the body.
+    #[error("the node does not have enough free memory for this request: resend the whole request later")]
     NoRoom,
-    /// No `Content-Type` where one is needed.
+    /// The required `Content-Type` header is missing.
     #[error("a push needs a Content-Type: application/json or application/x-protobuf")]
     NoContentType,
-    /// A `Content-Type` that the endpoint does not take.
-    #[error("Content-Type {name:?} is not taken here")]
+    /// The endpoint does not support this `Content-Type`.
+    #[error("Content-Type {name:?} is not supported by this endpoint")]
     UnknownContentType {
-        /// As it was sent, at most 64 characters.
+        /// The header value, truncated to 64 characters.
         name: String,
     },
-    /// A `Content-Encoding` that nobody here undoes.
+    /// The `Content-Encoding` is not supported.
     #[error("Content-Encoding {name:?} is not one of gzip, deflate, zstd, snappy")]
     UnknownEncoding {
-        /// As it was sent, at most 64 characters.
+        /// The header value, truncated to 64 characters.
         name: String,
     },
 }
 
-/// How an answer should put a [`ProtocolError`].
+/// The HTTP status for a [`ProtocolError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// 400.
@@ -489,7 +472,7 @@ pub enum Verdict {
 }
 
 impl ProtocolError {
-    /// How an answer should put it.
+    /// Returns the HTTP status to respond with.
     pub fn verdict(&self) -> Verdict {
         match self {
             Self::Damaged { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
@@ -502,13 +485,13 @@ impl ProtocolError {
         }
     }
 
-    /// What its caller can do: nothing but send something else, unless only room or time was missing.
+    /// Only memory and rate limit errors are retryable.
     pub fn class(&self) -> Class {
         if matches!(self, Self::NoRoom | Self::TooFast { .. }) { Class::Retry } else { Class::Refuse }
     }
 }
 
-/// Reads a body that [`inflate`] returned. Lines are slices of it where they need no unescaping.
+/// Decodes a body returned by [`inflate`]. Lines that need no unescaping are slices of the body.
 pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Result<Intake, ProtocolError> {
     let (mut gather, mut items) = (Gather::new(acceptance, preset), Vec::new());
     match kind {

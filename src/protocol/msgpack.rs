@@ -1,4 +1,4 @@
-//! MessagePack, read in place, one token at a time. Nothing is allocated on the word of a length.
+//! A zero-copy MessagePack tokenizer. It never allocates based on a declared length.
 
 use std::ops::Range;
 
@@ -17,16 +17,16 @@ pub(super) enum Token {
     Truth(bool),
     Whole(i128),
     Real(f64),
-    /// A string or a binary: senders use either for both.
+    /// A string or binary value. Senders use them interchangeably.
     Bytes(Range<usize>),
-    /// An extension: its type, then its data.
+    /// An extension value: its type byte, then its data.
     Extension(Range<usize>),
     List(u64),
     Map(u64),
 }
 
 impl Token {
-    /// How many values follow as its content.
+    /// Returns the number of child values that follow.
     pub(super) fn inner(&self) -> u64 {
         match self {
             Self::List(items) => *items,
@@ -39,12 +39,12 @@ impl Token {
 /// The most bytes that [`head`] needs: a marker and a 64-bit number.
 pub(super) const HEAD_BYTES_MAX: usize = 9;
 
-/// The token at a place, and where the next one begins; `None` where the bytes end within it.
+/// Returns the token at `at` and the offset of the next one, or `None` if the input ends inside it.
 fn token(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     head(bytes, at).filter(|(_, next)| *next <= bytes.len())
 }
 
-/// The same, but the data of a string or an extension may reach beyond the bytes.
+/// Like `token`, but the data of a string or extension may extend past the input.
 #[inline]
 pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     let first = at + 1;
@@ -55,7 +55,7 @@ pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     let signed = |width: usize| {
         sized(width, &|bits| Token::Whole(((bits << (64 - 8 * width)).cast_signed() >> (64 - 8 * width)).into()))
     };
-    // Data whose length is so many bytes more than a number of this width says.
+    // Reads data whose length is a `width`-byte prefix plus `more`.
     let data = |width: usize, more: u8, make: fn(Range<usize>) -> Token| {
         let end = (first + width + usize::from(more)).checked_add(usize::try_from(number(width)?).ok()?)?;
         Some((make(first + width..end), end))
@@ -74,7 +74,7 @@ pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
         Marker::I16 => signed(2),
         Marker::I32 => signed(4),
         Marker::I64 => signed(8),
-        // By its digits, so that 0.1 stays 0.1.
+        // Convert through decimal text, so that 0.1 stays 0.1.
         Marker::F32 => {
             sized(4, &|bits| Token::Real(f32::from_bits(bits as u32).to_string().parse().unwrap_or(f64::NAN)))
         }
@@ -100,7 +100,7 @@ pub(super) fn head(bytes: &[u8], at: usize) -> Option<(Token, usize)> {
     }
 }
 
-/// Passes over so many values. Where the bytes end first it says `None`, and can go on later from `at` and `open`.
+/// Skips `open` values. Returns `None` if the input ends first; the call can then be resumed with the updated `at` and `open`.
 pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     while *open > 0 {
         let (token, next) = token(bytes, *at)?;
@@ -109,7 +109,7 @@ pub(super) fn skip(bytes: &[u8], at: &mut usize, open: &mut u64) -> Option<()> {
     Some(())
 }
 
-/// A place in a body. Whatever reads from it says `None` where it does not find what it expects.
+/// A position in a body. Its methods return `None` on unexpected input.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor<'b> {
     pub(super) body: &'b Bytes,
@@ -127,7 +127,7 @@ impl Cursor<'_> {
         self.next()
     }
 
-    /// Passes over a value, and gives the place where it began.
+    /// Skips a value and returns a cursor at its start.
     pub(super) fn value(&mut self) -> Option<Self> {
         let before = *self;
         skip(self.body, &mut self.at, &mut 1).map(|()| before)
@@ -137,7 +137,7 @@ impl Cursor<'_> {
         if let Token::Bytes(range) = self.next()? { Some(self.body.slice(range)) } else { None }
     }
 
-    /// Any value as text; nil is none.
+    /// Reads any value as text. Nil yields `Some(None)`.
     pub(super) fn any(&mut self, depth: usize) -> Option<Option<Any>> {
         Some(Some(match self.next().filter(|_| depth <= JSON_DEPTH_MAX)? {
             Token::Nil => return Some(None),
@@ -164,7 +164,7 @@ impl Cursor<'_> {
     }
 
     fn pair(&mut self, depth: usize) -> Option<(Text, Option<Any>)> {
-        // A key holds no further values: maps as keys would double their escapes with each level.
+        // Keys must not nest, because maps used as keys would double their escapes at each level.
         Some((self.any(depth.max(JSON_DEPTH_MAX))?.map(|name| name.text).unwrap_or_default(), self.any(depth)?))
     }
 

@@ -1,4 +1,4 @@
-//! What a request or a listener says of all its records, beside the body.
+//! Settings from the request or listener that apply to all records in a body.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -8,33 +8,33 @@ use crate::time::Zone;
 /// How a listener treats timestamps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeSettings {
-    /// The zone of timestamps that name none.
+    /// The time zone for timestamps that have none.
     pub zone: Zone,
-    /// Whether every record gets the time of arrival.
+    /// Whether every record gets the arrival time instead of its own timestamp.
     pub arrival_time: bool,
 }
 
-/// The settings of a request. Loki's push reads only `lenient`, and the native form only the zone.
+/// Per-request decoding options. A Loki push uses only `lenient`, and the native format only the time zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preset {
-    /// What a record has unless it says otherwise, by the names of its protocol: `index`, `host`, `sourcetype`.
+    /// Default values for records, by their protocol-specific names: `index`, `host`, `sourcetype`.
     pub values: Vec<(&'static str, Text)>,
     /// Fields that become labels.
     pub labels: Vec<String>,
-    /// Those of its listener.
+    /// The listener's timestamp settings.
     pub times: TimeSettings,
-    /// Whether to store what the protocol would otherwise reject, because the sender cannot act on a rejection. On Loki's push that is
-    /// an unusable timestamp. On GELF it is a message that is not valid GELF.
+    /// Whether to store records that would otherwise be rejected, because the sender cannot handle a rejection. This covers unusable
+    /// timestamps in a Loki push, and invalid GELF messages.
     pub lenient: bool,
 }
 
 impl Preset {
-    /// One of its values.
+    /// Returns a default value by name.
     pub fn get(&self, name: &str) -> Option<Text> {
         self.values.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone())
     }
 
-    /// Tells requests apart that have the same body; `None` where nothing is preset.
+    /// Hashes the options, to distinguish requests with identical bodies. Returns `None` if none are set.
     pub fn hash(&self) -> Option<u64> {
         if self.values.is_empty() && self.labels.is_empty() && !self.times.arrival_time {
             return None;

@@ -1,11 +1,11 @@
-//! The native form, as `crate::reader` reads it: JSON objects or lines of text.
+//! The native ingest format: JSON objects or text lines, parsed by `crate::reader`.
 //!
 //! ```text
-//! {"ts": "2026-11-19T00:00:00.000000001Z", "message": "text", "labels": {"app": "api"}, "trace": "abc", "n": 3}
+//!   {"ts": "2026-11-19T00:00:00.000000001Z", "message": "text", "labels": {"app": "api"}, "trace": "abc", "n": 3}
 //! ```
 //!
-//! The object `labels` holds labels, and every other member is a field. Records are normalized like those of all other protocols, but
-//! they keep their explicit timestamps and are refused instead of repaired. Whether one bad record spoils the rest is the caller's choice.
+//! The `labels` object holds labels, and every other member is a field. Records are normalized as in other protocols, but keep their
+//! explicit timestamps and are rejected instead of repaired. The caller decides whether one bad record fails the whole request.
 
 use bytes::Bytes;
 
@@ -45,7 +45,7 @@ pub(super) fn decode(
             }
         }
     }
-    // The first release refused such objects, and stored the others of a partial request.
+    // The first release rejected such objects and stored the remaining records of a partial request.
     let has_non_finite =
         || ["NaN", "Infinity"].iter().any(|word| memchr::memmem::find(body, word.as_bytes()).is_some());
     if reader.has_recovered() || has_non_finite() {
@@ -82,7 +82,7 @@ fn take(
         Ok(stream) => stream,
         Err(reason) => return judge.unreadable(Refusal { at, column: None, reason }),
     };
-    // The level does not count against the limits on fields.
+    // The level does not count toward the field limits.
     let level = raw.level_field();
     let mut record = judge.record(at, Stamp::of(raw.time), raw.text, Metadata::of(raw.fields))?;
     record.iter_mut().for_each(|record| record.metadata.extend(level.clone()));
@@ -90,7 +90,7 @@ fn take(
     Ok(())
 }
 
-/// Whether the first release may have given a record another service. It knew fewer fields that name one, and no inner members.
+/// Returns true if the first release may have derived a different service name. It recognized fewer service fields and no nested members.
 fn may_differ_from_first_release(raw: &RawRecord) -> bool {
     let names_it = |(name, value): &(Text, Text)| {
         matches!(name.as_bytes(), b"service" | b"app" | b"application" | b"app_name")

@@ -1,10 +1,10 @@
-//! Splunk's HTTP Event Collector: events in JSON, and raw text.
+//! Splunk's HTTP Event Collector: JSON events and raw text.
 //!
 //! ```text
-//! {"time": 1797892855.68, "host": "web-1", "source": "app", "sourcetype": "access", "index": "main", "event": "text", "fields": {"a": 1}}
+//!   {"time": 1797892855.68, "host": "web-1", "source": "app", "sourcetype": "access", "index": "main", "event": "text", "fields": {"a": 1}}
 //! ```
 //!
-//! `host`, `index` and `sourcetype` become labels. `source` is often the path of a file, and stays a field.
+//! `host`, `index` and `sourcetype` become labels. `source` stays a field, because it is often a file path.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::normalize::{RawRecord, flatten_into};
 use crate::reader::{Entry, Manner, Reader};
 use crate::time::{DateEvidence, Time};
 
-/// Adds what the event says of where it comes from, or else its request.
+/// Adds the metadata from the event's envelope, falling back to the request's defaults.
 fn enveloped(mut found: RawRecord, mut envelope: Document, preset: &Preset) -> RawRecord {
     let mut said = |name| envelope.take_text(name).filter(|value| !value.is_empty()).or_else(|| preset.get(name));
     let (kind, index) = (said("sourcetype"), said("index"));
@@ -52,7 +52,7 @@ pub(super) fn events(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
     each_document(body, |envelope| gather.take(envelope.and_then(|envelope| event(envelope, gather))).map(drop))
 }
 
-/// Raw text is read as a file is.
+/// Decodes raw text with the same reader that is used for files.
 pub(super) fn raw(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     let mut reader = Reader::new(Manner::Any, gather.moment().clone());
     let mut survey = Some(Reader::new(Manner::Any, gather.moment().clone()));

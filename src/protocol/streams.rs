@@ -1,4 +1,4 @@
-//! The streams of a body whose records each bring their own labels.
+//! Groups records into streams, for protocols in which each record has its own labels.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ use crate::label::Labels;
 use crate::normalize::SERVICE_NAME;
 use crate::record::{StreamRecords, Text};
 
-/// The streams of the body in the order they came up.
+/// The streams of a body, in order of first appearance.
 #[derive(Default)]
 pub(super) struct Streams {
     pub(super) list: Vec<StreamRecords>,
-    /// By the labels as they were sent, each string ended by 0xff.
+    /// Maps the labels as sent, with each string terminated by 0xff, to a stream index.
     known: BTreeMap<Box<[u8]>, usize>,
-    /// The labels of the last record in that form, and those of the one before.
+    /// The lookup keys of the latest record and the one before it.
     sent: Vec<u8>,
     sent_before: Vec<u8>,
-    /// The stream of the last record.
+    /// The stream of the latest record.
     last: Option<usize>,
 }
 
 impl Streams {
-    /// The stream of these labels, opened where it is new. Labels are judged once for all lines that send the same.
+    /// Returns the index of the stream with these labels, creating it if needed. Each distinct label set is validated only once.
     pub(super) fn find(
         &mut self,
         judge: &mut Judge<'_>,
@@ -53,7 +53,7 @@ impl Streams {
         Ok(Ok(stream))
     }
 
-    /// All records have come.
+    /// Adds all streams to the validator and returns the decoded request.
     pub(super) fn close(self, mut judge: Judge<'_>) -> Intake {
         for (number, stream) in (1..).zip(self.list) {
             judge.close(number, Ok(stream.labels), stream.records);
@@ -62,7 +62,7 @@ impl Streams {
     }
 }
 
-/// A service from a field does not count as a label, nor where there are as many as there may be.
+/// Validates the labels, then sets the service. A service derived from a field does not count toward the label limit.
 fn judge_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RefusalReason> {
     let labels = judge::labels(labels)?;
     match &service {

@@ -10,7 +10,7 @@ use crate::limits::{JSON_DEPTH_MAX, REQUEST_RECORDS_MAX, REQUEST_STREAMS_MAX};
 use crate::normalize::SERVICE_NAME;
 use crate::record::Record;
 
-/// The messages as another implementation of protobuf writes them.
+/// The push messages, encoded by an independent protobuf implementation.
 mod push {
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct Request {
@@ -63,12 +63,12 @@ fn decode(kind: BodyKind, body: impl Into<Vec<u8>>) -> Result<Intake, ProtocolEr
     super::decode(kind, &Bytes::from(body.into()), &ACCEPTANCE, &Default::default())
 }
 
-/// One entry at the time of intake.
+/// Returns an entry with the current time.
 fn entry(line: &str) -> push::Entry {
     push::Entry { timestamp: Some(stamp(NOW)), line: line.to_string(), metadata: Vec::new() }
 }
 
-/// The year 2000. Numbers that are far smaller are no nanoseconds.
+/// The year 2000. Much smaller timestamps would be mistaken for another unit.
 const MILLENNIUM: i64 = 946_684_800_000_000_000;
 
 fn stamp(timestamp: i64) -> push::Timestamp {
@@ -84,7 +84,7 @@ fn protobuf(streams: Vec<push::Stream>) -> Result<Intake, ProtocolError> {
     decode(BodyKind::LokiProtobuf, push::Request { streams }.encode_to_vec())
 }
 
-/// What one entry in a stream of good labels comes to.
+/// Decodes a push with one entry and valid labels.
 fn judge(entry: push::Entry) -> Intake {
     protobuf(vec![stream("{app=\"x\"}", vec![entry])]).unwrap()
 }
@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_push_never_panics(sent in push_strategy(), at: prop::sample::Index, byte: u8, json: bool) {
+    fn corrupted_push_never_panics(sent in push_strategy(), at: prop::sample::Index, byte: u8, json: bool) {
         let (kind, mut body) = if json {
             (BodyKind::LokiJson, sent_as_json(&sent))
         } else {
@@ -163,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn a_push_says_the_same_in_protobuf_and_in_json(sent in push_strategy()) {
+    fn protobuf_and_json_pushes_decode_identically(sent in push_strategy()) {
         let intake = decode(BodyKind::LokiProtobuf, sent_as_protobuf(&sent)).unwrap();
         prop_assert_eq!(&decode(BodyKind::LokiJson, sent_as_json(&sent)).unwrap(), &intake);
         prop_assert!(intake.refusals.is_empty() && intake.every_record_timed);
@@ -182,7 +182,7 @@ proptest! {
     }
 
     #[test]
-    fn a_line_of_ndjson_keeps_its_parts(
+    fn ndjson_line_keeps_its_timestamp_message_labels_and_fields(
         timestamp in 0..NOW - MILLENNIUM, message in "(?s).{0,40}", extra in "(?s).{0,20}", number: i32, app in "[a-z]{1,8}",
     ) {
         let line = serde_json::json!({
@@ -216,7 +216,7 @@ fn lines_are_slices_of_the_body() {
 }
 
 #[test]
-fn each_record_is_judged_by_itself() {
+fn records_are_validated_individually() {
     let mut late = entry("late");
     late.timestamp = Some(stamp(NOW + 601_000_000_000));
     let long = entry(&"x".repeat(LINE_BYTES_MAX + 1));
@@ -247,7 +247,7 @@ fn timestamps_are_bounded_on_both_sides() {
 }
 
 #[test]
-fn a_timestamp_that_is_none_is_refused() {
+fn missing_or_invalid_timestamp_is_rejected() {
     let mut bad = entry("x");
     bad.timestamp = None;
     assert_eq!(reasons(&judge(bad.clone())), [RefusalReason::MissingTimestamp]);
@@ -258,13 +258,13 @@ fn a_timestamp_that_is_none_is_refused() {
 }
 
 #[test]
-fn a_line_over_its_bound_is_refused() {
+fn oversized_line_is_rejected() {
     assert_eq!(reasons(&judge(entry(&"x".repeat(LINE_BYTES_MAX)))), []);
     assert_eq!(reasons(&judge(entry(&"x".repeat(LINE_BYTES_MAX + 1)))), [RefusalReason::LineTooLong]);
 }
 
 #[test]
-fn metadata_is_bounded_in_every_direction() {
+fn all_metadata_limits_are_enforced() {
     let with = |pairs: Vec<(String, String)>| {
         let metadata = pairs.into_iter().map(|(name, value)| push::Pair { name, value }).collect();
         reasons(&judge(push::Entry { metadata, ..entry("x") }))
@@ -273,13 +273,13 @@ fn metadata_is_bounded_in_every_direction() {
     assert_eq!(with(many(METADATA_FIELDS_MAX, 1)), []);
     assert_eq!(with(many(METADATA_FIELDS_MAX + 1, 1)), [RefusalReason::TooManyFields]);
     assert_eq!(with(many(40, 2_000)), [RefusalReason::MetadataTooLarge]);
-    assert_eq!(with(many(1, LABEL_VALUE_BYTES_MAX + 1)), [], "only their sum counts");
+    assert_eq!(with(many(1, LABEL_VALUE_BYTES_MAX + 1)), [], "only the total size is limited");
     assert_eq!(with(vec![("n".repeat(LABEL_NAME_BYTES_MAX + 1), String::new())]), [RefusalReason::NameTooLong]);
     assert_eq!(with(vec![(String::new(), "v".to_string())]), [RefusalReason::EmptyName]);
 }
 
 #[test]
-fn labels_are_bounded_in_every_direction() {
+fn all_label_limits_are_enforced() {
     let of = |labels: &str| {
         let intake =
             protobuf(vec![stream(labels, vec![entry("x"), entry("y")]), stream("{a=\"b\"}", vec![entry("z")])]);
@@ -299,7 +299,7 @@ fn labels_are_bounded_in_every_direction() {
 }
 
 #[test]
-fn a_character_that_is_none_costs_no_record() {
+fn invalid_unicode_does_not_reject_a_record() {
     let mut body =
         push::Request { streams: vec![stream("{a=\"b\"}", vec![entry("good"), entry("b@d")])] }.encode_to_vec();
     let at = body.iter().position(|byte| *byte == b'@').unwrap();
@@ -322,7 +322,7 @@ fn a_character_that_is_none_costs_no_record() {
 }
 
 #[test]
-fn values_of_other_kinds_become_text_and_null_is_absent() {
+fn non_string_values_become_text_and_nulls_are_omitted() {
     let body = r#"{"streams":[{"stream":{"e":5,"no":null},"values":[["1","x",{"a":1,"b":null}],["2",7],["3",null],["4",{"c":2}]]}]}"#;
     let intake = decode(BodyKind::LokiJson, body).unwrap();
     assert_eq!(intake.streams[0].labels.to_string(), "{e=\"5\", service_name=\"unknown_service\"}");
@@ -332,7 +332,7 @@ fn values_of_other_kinds_become_text_and_null_is_absent() {
 }
 
 #[test]
-fn a_timestamp_in_another_unit_is_refused_with_its_name() {
+fn timestamp_in_the_wrong_unit_is_rejected_and_the_unit_is_named() {
     for (divisor, unit) in [(1_000_000_000, "seconds"), (1_000_000, "milliseconds"), (1_000, "microseconds")] {
         let body = format!("{{\"streams\":[{{\"stream\":{{}},\"values\":[[\"{}\",\"x\"]]}}]}}", NOW / divisor);
         let intake = decode(BodyKind::LokiJson, body).unwrap();
@@ -360,7 +360,7 @@ fn a_request_has_a_bounded_number_of_records_and_streams() {
 }
 
 #[test]
-fn only_the_first_refusals_are_named() {
+fn only_the_first_rejections_are_listed() {
     let late = push::Entry { timestamp: None, ..entry("x") };
     let intake = protobuf(vec![stream("{a=\"b\"}", vec![late; 50])]).unwrap();
     assert_eq!((intake.refusals.named.len(), intake.refusals.total()), (REFUSALS_NAMED_MAX, 50));
@@ -368,7 +368,7 @@ fn only_the_first_refusals_are_named() {
 }
 
 #[test]
-fn the_same_stream_twice_in_a_row_is_one() {
+fn consecutive_streams_with_equal_labels_are_merged() {
     let intake = protobuf(vec![
         stream("{a=\"b\", c=\"d\"}", vec![entry("1")]),
         stream("{c=\"d\",a=\"b\"}", vec![entry("2")]),
@@ -380,7 +380,7 @@ fn the_same_stream_twice_in_a_row_is_one() {
 }
 
 #[test]
-fn a_stream_gets_the_name_of_its_service() {
+fn service_name_is_derived_from_labels() {
     let name = |labels: &str| {
         let intake = protobuf(vec![stream(labels, vec![entry("x")])]).unwrap();
         intake.streams[0].labels.get(SERVICE_NAME).unwrap().to_string()
@@ -392,7 +392,7 @@ fn a_stream_gets_the_name_of_its_service() {
 }
 
 #[test]
-fn a_record_gets_its_level() {
+fn detected_level_is_added_to_each_record() {
     let level = |labels: &str, metadata: &[(&str, &str)], line: &str| {
         let pair = |(name, value): &(&str, &str)| push::Pair { name: name.to_string(), value: value.to_string() };
         let sent = push::Entry { metadata: metadata.iter().map(pair).collect(), ..entry(line) };
@@ -410,15 +410,15 @@ fn a_record_gets_its_level() {
 }
 
 #[test]
-fn malformed_protobuf_is_refused_with_its_place() {
+fn malformed_protobuf_is_rejected() {
     for body in [
         &[0x0a][..],                                                               // no length
         &[0x0a, 0x05, 0x00],                                                       // longer than the body
         &[0x08, 0x01],                                                             // streams as a number
         &[0x0b],                                                                   // a group
         &[0x00],                                                                   // field 0
-        &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], // no such number
-        &[0x0a, 0x04, 0x12, 0x02, 0x0a, 0x7f],                                     // deep inside
+        &[0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], // varint overflow
+        &[0x0a, 0x04, 0x12, 0x02, 0x0a, 0x7f], // truncated nested field
     ] {
         let refused = decode(BodyKind::LokiProtobuf, body).unwrap_err();
         assert!(matches!(refused, ProtocolError::Protobuf { .. }), "{body:?}: {refused}");
@@ -440,7 +440,7 @@ fn labels_may_come_after_the_entries() {
 }
 
 #[test]
-fn the_legacy_form_of_json_is_read() {
+fn legacy_json_format_is_decoded() {
     let json =
         br#"{"streams":[{"labels":"{a=\"b\"}","entries":[{"ts":"2026-11-19T00:00:00.5Z","line":"x"},{"line":"y"}]}]}"#;
     let intake = decode(BodyKind::LokiJson, &json[..]).unwrap();
@@ -449,7 +449,7 @@ fn the_legacy_form_of_json_is_read() {
 }
 
 #[test]
-fn json_of_another_form_is_refused_and_says_why() {
+fn json_with_the_wrong_structure_is_rejected_with_a_reason() {
     let value = |value: &str| format!("{{\"streams\":[{{\"stream\":{{\"a\":\"b\"}},\"values\":[{value}]}}]}}");
     for (body, says) in [
         (value("[[],\"x\"]"), "nanoseconds in a string"),
@@ -457,7 +457,7 @@ fn json_of_another_form_is_refused_and_says_why() {
         (value("[]"), "invalid length 0"),
         (value("[\"1\",\"x\",{},{}]"), "invalid length 4"),
         (value("[\"1\",\"x\",5]"), "an object of names and values"),
-        // Nothing would be stored, and nobody would know.
+        // Accepting these would silently store nothing.
         ("{\"streams\":[{\"stream\":{\"a\":1},\"value\":[]}]}".to_string(), "missing field `values`"),
         ("{\"stream\":{\"a\":1}}".to_string(), "missing field `streams`"),
         ("{\"streams\":{}}".to_string(), "an array of streams"),
@@ -492,7 +492,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn ndjson_names_line_and_column_of_what_it_refuses() {
+fn ndjson_rejections_report_line_and_column() {
     let body =
         "{\"msg\":\"good\"}\n\n{\"msg\": bad}\n[]\n{\"msg\":\"x\",\"ts\":\"never\"}\n{\"labels\":{\"a-b\":\"c\"}}";
     let intake = decode(BodyKind::Json, body).unwrap();
@@ -510,7 +510,7 @@ fn ndjson_names_line_and_column_of_what_it_refuses() {
 }
 
 #[test]
-fn a_body_without_a_type_is_what_its_first_record_looks_like() {
+fn format_is_detected_from_the_first_record_without_a_content_type() {
     let lines = |body: &'static str| {
         let intake = decode(BodyKind::Records, body).unwrap();
         let lines = records(&intake).iter().map(|record| record.line.as_str().to_owned()).collect::<Vec<_>>();
@@ -546,7 +546,7 @@ fn ndjson_takes_time_line_labels_and_metadata_from_their_fields() {
 }
 
 #[test]
-fn ndjson_gathers_lines_of_one_stream() {
+fn ndjson_groups_records_by_stream() {
     let line = |app: &str, n: usize| format!("{{\"ts\":{n},\"msg\":\"{n}\",\"labels\":{{\"app\":\"{app}\"}}}}\n");
     let body: String = (0..10).map(|n| line(if n % 2 == 0 { "even" } else { "odd" }, n)).collect();
     let intake = decode(BodyKind::Json, body).unwrap();
@@ -557,7 +557,7 @@ fn ndjson_gathers_lines_of_one_stream() {
 }
 
 #[test]
-fn a_service_that_a_field_names_joins_the_labels() {
+fn service_field_becomes_a_label() {
     let body = r#"{"msg":"x","app":"second","service":"first","name":"no","labels":{"zone":"a"}}"#;
     let intake = decode(BodyKind::Json, body).unwrap();
     assert_eq!(intake.streams[0].labels.to_string(), "{service_name=\"first\", zone=\"a\"}");

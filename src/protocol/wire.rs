@@ -1,20 +1,19 @@
-//! The protobuf wire format, read in place.
+//! A zero-copy reader for the protobuf wire format.
 //!
 //! ```text
-//! message = field*
-//! field   = varint(number << 3 | type) value
-//! value   = type 0: varint | type 1: 8 bytes | type 2: varint(length) bytes | type 5: 4 bytes
+//!   message = field*
+//!   field   = varint(number << 3 | type) value
+//!   value   = type 0: varint | type 1: 8 bytes | type 2: varint(length) bytes | type 5: 4 bytes
 //! ```
 //!
-//! A push is read straight from here into records, so that a body of a million empty entries costs nothing before its
-//! entries are counted. Groups (types 3 and 4) left protobuf in 2008 and are refused. Which fields a message has is not
-//! known here.
+//! Pushes are decoded directly into records, so a body with a million empty entries allocates nothing before the entries are counted.
+//! Groups (types 3 and 4), deprecated since 2008, are rejected.
 
 use std::ops::Range;
 
 use super::ProtocolError;
 
-/// The fields of one message, in the order they were sent. Positions are those of the whole body.
+/// Iterates over the fields of one message. Offsets are relative to the whole body.
 #[derive(Clone, Debug)]
 pub(super) struct Fields<'a> {
     body: &'a [u8],
@@ -22,19 +21,18 @@ pub(super) struct Fields<'a> {
     end: usize,
 }
 
-/// The value of one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// Type 0.
+    /// Wire type 0.
     Varint(u64),
-    /// Type 2: where in the body its bytes are.
+    /// Wire type 2, as a range of the body.
     Bytes(Range<usize>),
-    /// Types 1 and 5, as their bits.
+    /// Wire types 1 and 5, as raw bits.
     Fixed(u64),
 }
 
 impl<'a> Fields<'a> {
-    /// The message that lies in a range of the body; the range must lie in it.
+    /// Reads the message in the range `message`, which must be within `body`.
     pub(super) fn new(body: &'a [u8], message: Range<usize>) -> Self {
         assert!(message.start <= message.end && message.end <= body.len());
         Self { body, at: message.start, end: message.end }
@@ -54,11 +52,11 @@ impl<'a> Fields<'a> {
         let mut value = 0_u64;
         for shift in (0..70).step_by(7) {
             if self.at >= self.end {
-                return Err(malformed(self.at, "a number is cut off"));
+                return Err(malformed(self.at, "a varint is truncated"));
             }
             let byte = self.body[self.at];
             if shift == 63 && byte > 1 {
-                return Err(malformed(self.at, "a number has more than 64 bits"));
+                return Err(malformed(self.at, "a varint has more than 64 bits"));
             }
             self.at += 1;
             value |= u64::from(byte & 0x7f) << shift;
@@ -66,7 +64,7 @@ impl<'a> Fields<'a> {
                 return Ok(value);
             }
         }
-        Err(malformed(self.at, "a number has more than 64 bits"))
+        Err(malformed(self.at, "a varint has more than 64 bits"))
     }
 
     fn skip(&mut self, bytes: u64) -> Result<Range<usize>, ProtocolError> {
@@ -76,7 +74,7 @@ impl<'a> Fields<'a> {
                 self.at += bytes;
                 Ok(start..self.at)
             }
-            None => Err(malformed(start, "a field is longer than the message that holds it")),
+            None => Err(malformed(start, "a field extends past the end of its message")),
         }
     }
 
@@ -99,7 +97,7 @@ impl<'a> Fields<'a> {
                 Value::Bytes(self.skip(length)?)
             }
             5 => self.fixed(4)?,
-            _ => return Err(malformed(start, "an unknown wire type")),
+            _ => return Err(malformed(start, "unknown wire type")),
         };
         Ok((number, value))
     }
@@ -108,7 +106,7 @@ impl<'a> Fields<'a> {
 impl Iterator for Fields<'_> {
     type Item = Result<(u32, Value), ProtocolError>;
 
-    /// After an error there is nothing more.
+    /// Iteration ends after an error.
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.end {
@@ -122,31 +120,31 @@ impl Iterator for Fields<'_> {
     }
 }
 
-/// The error for a byte of the body.
+/// Creates an error for the given offset in the body.
 pub(super) fn malformed(at: usize, what: &'static str) -> ProtocolError {
     ProtocolError::Protobuf { at, what }
 }
 
-/// The bytes of a field that must be of type 2.
+/// Returns the byte range of a field that must have wire type 2.
 pub(super) fn bytes(value: Value, message: &Range<usize>) -> Result<Range<usize>, ProtocolError> {
     match value {
         Value::Bytes(range) => Ok(range),
-        Value::Varint(_) | Value::Fixed(_) => Err(malformed(message.start, "a field of another wire type")),
+        Value::Varint(_) | Value::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }
 
-/// The number of a field that must be of type 0.
+/// Returns the value of a field that must have wire type 0.
 pub(super) fn number(value: Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
         Value::Varint(number) => Ok(number),
-        Value::Bytes(_) | Value::Fixed(_) => Err(malformed(message.start, "a field of another wire type")),
+        Value::Bytes(_) | Value::Fixed(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }
 
-/// The bits of a field that must be of type 1 or 5.
+/// Returns the bits of a field that must have wire type 1 or 5.
 pub(super) fn fixed(value: &Value, message: &Range<usize>) -> Result<u64, ProtocolError> {
     match value {
         Value::Fixed(bits) => Ok(*bits),
-        Value::Varint(_) | Value::Bytes(_) => Err(malformed(message.start, "a field of another wire type")),
+        Value::Varint(_) | Value::Bytes(_) => Err(malformed(message.start, "a field has an unexpected wire type")),
     }
 }

@@ -1,4 +1,4 @@
-//! Splits one row of a table into cells. Quoting follows RFC 4180, and a quote that does not is ordinary text.
+//! Splits a table row into cells. Quoting follows RFC 4180, and any other quote is treated as ordinary text.
 
 use crate::json::within;
 use crate::limits::DOCUMENT_MEMBERS_MAX;
@@ -7,11 +7,11 @@ use crate::record::Text;
 #[derive(Debug, Default)]
 pub(super) struct Cells {
     pub(super) values: Vec<Text>,
-    /// Whether the row ends within a quoted cell.
+    /// Whether the row ends inside a quoted cell.
     pub(super) is_open: bool,
 }
 
-/// The length of a quoted value up to its closing quote.
+/// Returns the length of a quoted value, excluding its closing quote.
 fn quoted_length(text: &str) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -47,8 +47,8 @@ pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
     cells
 }
 
-/// Reads the next line of a row that is within a quoted cell. Returns how many cells end in it and whether another stays open, or
-/// `None` if its first quote cannot be the end of a cell.
+/// Scans a line that continues a quoted cell. Returns the number of cells that end in it and whether another is left open, or `None` if its
+/// first quote cannot close a cell.
 pub(super) fn continue_row(line: &Text, separator: char) -> Option<(usize, bool)> {
     let text = line.as_str();
     let Some(length) = quoted_length(text) else { return Some((0, true)) };

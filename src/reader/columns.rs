@@ -1,4 +1,4 @@
-//! The columns of a table: whether a line is a header, and how a row becomes a record.
+//! Detects table headers and converts rows into records.
 
 use super::cells::split;
 use crate::normalize::{Level, RawRecord, Role, role, time_of_value};
@@ -9,7 +9,7 @@ const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
 const NAME_BYTES_MAX: usize = 96;
 const NAME_WORDS_MAX: usize = 6;
 
-/// Where a row has its timestamp.
+/// The column or columns that hold a row's timestamp.
 #[derive(Clone, Copy, Debug)]
 enum TimeColumn {
     One(usize),
@@ -20,10 +20,10 @@ enum TimeColumn {
 pub(super) struct Columns {
     names: Vec<Text>,
     pub(super) separator: char,
-    /// False for W3C logs, which do not quote and write `-` for no value.
+    /// False for W3C logs, which do not quote values and write `-` for an empty one.
     pub(super) is_quoted: bool,
     is_utc: bool,
-    /// `None` until a row has shown it.
+    /// `None` until detected from a row.
     time: Option<TimeColumn>,
 }
 
@@ -43,7 +43,7 @@ fn is_time_name(name: &Text) -> bool {
 }
 
 impl Columns {
-    /// The columns that a line would define as a header.
+    /// Parses a line as a header, if it looks like one.
     pub(super) fn of_header(line: &Text, is_expected: bool) -> Option<Self> {
         let splits = SEPARATORS.into_iter().map(|separator| (split(line, separator, true), separator));
         let (cells, separator) =
@@ -58,7 +58,7 @@ impl Columns {
             .then_some(columns)
     }
 
-    /// The columns of a `#Fields:` line, or of Zeek's `#fields`.
+    /// Parses a W3C `#Fields:` line or Zeek's `#fields` line.
     pub(super) fn of_w3c(line: &str, is_local: bool) -> Option<Self> {
         let names = line.strip_prefix("#Fields:").or_else(|| line.strip_prefix("#fields\t"))?.trim_ascii();
         let separator = [',', '\t'].into_iter().find(|separator| names.contains(*separator)).unwrap_or(' ');
@@ -66,7 +66,7 @@ impl Columns {
         Some(Self { names, separator, is_quoted: false, is_utc: !is_local, time: None })
     }
 
-    /// Whether a column is named like the time of a log record, or two like its level and its message.
+    /// Returns true if a column has a typical timestamp name, or two have typical log column names such as level and message.
     pub(super) fn has_known_names(&self) -> bool {
         let is_known = |name: &Text| {
             let exact = ["level", "severity", "date and time", "date time", "date/time"];
@@ -77,17 +77,17 @@ impl Columns {
         known().any(is_time_name) || known().count() >= 2
     }
 
-    /// Event Viewer adds the message without naming its column.
+    /// Allows one extra cell, because Windows Event Viewer adds an unnamed message column.
     pub(super) fn cells_max(&self) -> usize {
         self.names.len() + 1
     }
 
-    /// Whether a row has a cell for each column.
+    /// Returns true if a row has a cell for each column.
     pub(super) fn is_complete(&self, cells: &[Text]) -> bool {
         (self.names.len()..=self.cells_max()).contains(&cells.len())
     }
 
-    /// Whether the first row shows that the line before it is a header.
+    /// Returns true if the first row confirms that the line before it is a header.
     pub(super) fn is_confirmed_by(&self, cells: &[Text], is_expected: bool, moment: &Moment) -> bool {
         let is_timed = self.has_known_names() && self.find_time(cells, moment).is_some();
         let is_typed = cells.iter().any(|cell| cell.as_bytes().first().is_some_and(u8::is_ascii_digit));
@@ -105,7 +105,8 @@ impl Columns {
         }
     }
 
-    /// Prefers the columns that are named like a time. Any other must hold a date, because a large number may be anything.
+    /// Finds the timestamp column, preferring columns with a timestamp name. Any other column must hold a formatted date, because a large
+    /// number could be anything.
     fn find_time(&self, cells: &[Text], moment: &Moment) -> Option<TimeColumn> {
         let named =
             |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
@@ -117,9 +118,9 @@ impl Columns {
         candidates.find(|column| self.read_time(*column, cells, moment).is_readable())
     }
 
-    /// The record of a row; `None` if the line has no separator.
+    /// Converts a row into a record. Returns `None` if the line has no separator.
     pub(super) fn record(&mut self, row: &Text, mut cells: Vec<Text>, moment: &Moment) -> Option<RawRecord> {
-        // CloudFront separates its names by spaces and its values by tabs. Exchange quotes its values.
+        // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
         if !self.is_quoted && (self.separator == ',' || row.as_bytes().contains(&b'\t')) {
             cells = if self.separator == ',' { split(row, ',', true) } else { split(row, '\t', false) }.values;
         }

@@ -1,4 +1,4 @@
-//! Lines of text: their timestamp, and the prefix that a container runtime adds. Everything else stays in the text.
+//! Parses text lines: extracts the timestamp and strips a container runtime's prefix. Everything else stays in the text.
 
 use super::parts::Part;
 use super::trace::Shape;
@@ -11,7 +11,7 @@ const SEARCHED_BYTES: usize = 256;
 /// How many header words may precede a timestamp that has no brackets and no key.
 const WORDS_BEFORE_MAX: usize = 3;
 
-/// Reads a line. Also says which part of a line it is, if a container runtime wrote it.
+/// Parses a line. If a container runtime wrote it, also returns its stream and whether it completes a line.
 pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
     let (line, mut record) = (text.as_bytes(), RawRecord::default());
     match moment.parse_start(line) {
@@ -33,7 +33,7 @@ pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
     (record, None)
 }
 
-/// ` stdout F text`, as container runtimes write after the time.
+/// Parses the ` stdout F text` that container runtimes write after the timestamp.
 fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
     let (output, rest) = match rest.strip_prefix(b" std")? {
         [b'o', b'u', b't', b' ', rest @ ..] => ("stdout", rest),
@@ -45,13 +45,13 @@ fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
     Some((Part { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
 }
 
-/// `<165>`, with the version that may follow. Returns the severity and the rest.
+/// Parses a syslog priority such as `<165>` and an optional version. Returns the severity and the rest.
 fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
     let (severity, rest) = split_priority(line)?;
     Some((SEVERITIES[usize::from(severity)], rest.strip_prefix(b"1 ").unwrap_or(rest)))
 }
 
-/// Finds the timestamp of a line. A date in the middle of a sentence is not one.
+/// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
 pub(super) fn search(line: &[u8], moment: &Moment) -> Option<Time> {
     let line = without_colors_at_start(line);
     // W3C logs are in UTC.
@@ -75,7 +75,7 @@ fn at_start(text: &[u8], moment: &Moment) -> Option<Time> {
     moment.parse_start(text).map(|(time, _)| time)
 }
 
-/// `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`
+/// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
 fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
     const PLAIN_WORDS: [&str; 12] =
         ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
@@ -92,7 +92,7 @@ fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
             bare.iter().all(u8::is_ascii_alphabetic) && bare.iter().any(u8::is_ascii_lowercase) && rest[length] == b' ';
         let is_known =
             || word == b"Time:" || PLAIN_WORDS.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
-        // An indented line or a `key: value` line belongs to a dump, whose dates are data.
+        // An indented or `key: value` line is part of a data dump, so its dates are not log timestamps.
         if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known() {
             return None;
         }
@@ -101,7 +101,7 @@ fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
     None
 }
 
-/// `1797883200.123` as Squid and auditd write it, or `1797883200]` as Nagios does. Ten digits alone may be any number.
+/// Parses `1797883200.123` (Squid, auditd) or `1797883200]` (Nagios). Ten bare digits could be any number.
 fn unix_time(text: &[u8], moment: &Moment) -> Option<Time> {
     matches!(text.get(10)?, b'.' | b']').then_some(())?;
     let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
@@ -109,7 +109,7 @@ fn unix_time(text: &[u8], moment: &Moment) -> Option<Time> {
     (!moment.is_ahead(nanos)).then_some(Time::At(nanos))
 }
 
-/// The timestamp of a logfmt pair, given what stands before and after its `=`.
+/// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
 fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
     let mut words = before.rsplit(|byte| *byte == b' ');
     let key = words.next()?;
@@ -133,7 +133,7 @@ fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
     time.is_readable().then_some(time).or_else(|| at_start(value, moment))
 }
 
-/// `I1221 20:00:00.123456       7 main.go:12] text`, as parts of Kubernetes write.
+/// Parses Kubernetes klog lines such as `I1221 20:00:00.123456 7 main.go:12] text`.
 fn klog(line: &[u8], moment: &Moment) -> Option<Time> {
     let (level, date) = (line.first()?, line.get(1..5)?);
     if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {

@@ -1,22 +1,22 @@
-//! Records out of files and bodies as people have them, told apart by their content.
+//! Extracts records from log files and request bodies, detecting the format from the content.
 //!
 //! ```text
-//! {"time": "2026-12-21T20:00:00Z", "level": "info", "msg": "text", "user": 7}     one JSON object a line, or spread over several,
-//! [{"message": "text"}, {"message": "text"}]                                     or an array of them
-//! 2026-12-21 20:00:00,123 - app - ERROR - text                                   lines of text, with the time that they begin with
-//! Dec 21 20:00:00 web-1 sshd[900]: text                                          so does syslog, with or without <priority>
-//! 2026-12-21T20:00:00.123456789Z stdout F text                                   what container runtimes write; parts are joined
-//! {"log": "text\n", "stream": "stdout", "time": "2026-12-21T20:00:00.1Z"}
+//!   {"time": "2026-12-21T20:00:00Z", "level": "info", "msg": "text", "user": 7}    JSON objects, one per line or multi-line
+//!   [{"message": "text"}, {"message": "text"}]                                     a JSON array
+//!   2026-12-21 20:00:00,123 - app - ERROR - text                                   text lines with a leading timestamp
+//!   Dec 21 20:00:00 web-1 sshd[900]: text                                          syslog, with or without <priority>
+//!   2026-12-21T20:00:00.123456789Z stdout F text                                   container logs; split lines are joined
+//!   {"log": "text\n", "stream": "stdout", "time": "2026-12-21T20:00:00.1Z"}
 //! ```
 //!
-//! A file may also be a table (`table.rs`) or an export that wraps its records (`wrapper.rs`), and its stack traces are joined
-//! (`multiline.rs`).
+//! A file may also be a table (`table.rs`) or an export that wraps its records in an object (`wrapper.rs`). Stack traces in files are
+//! joined into one record (`multiline.rs`).
 //!
-//! The reader only extracts values; [`crate::normalize`] decides what they mean. The text of a record stays as it is, except for what
-//! a runtime put around it. What cannot be read is reported with its line. An object that breaks off is read line by line, so it costs
-//! no record after it.
+//! The reader only extracts values; [`crate::normalize`] interprets them. A record's text is unchanged, except that a container runtime's
+//! wrapping is removed. Unreadable input is reported with its line number. A truncated object is reread line by line, so later records are
+//! not lost.
 //!
-//! The reader is fed piece by piece, and holds only the records that are not complete yet.
+//! The reader is fed incrementally and buffers only incomplete records.
 
 mod cells;
 mod columns;
@@ -49,46 +49,44 @@ use crate::normalize::RawRecord;
 use crate::record::Text;
 use crate::time::{DateEvidence, Moment, Time};
 
-/// What a record is read as.
+/// The expected input format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Manner {
-    /// What it looks like; a line that is no JSON is text.
+    /// Detect the format per record. A line that is not JSON is text.
     #[default]
     Any,
-    /// What the first record looks like: JSON, where everything else is refused, or text.
+    /// Use `Json` or `Text` for the whole input, depending on the first record.
     First,
     /// Every line is text.
     Text,
-    /// Every record is a JSON object; anything else is refused.
+    /// Every record must be a JSON object. Anything else is rejected.
     Json,
 }
 
-/// One record as it was found.
+/// A record and its position in the input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// The line it began in, from 1.
+    /// The number of its first line, starting at 1.
     pub line: usize,
-    /// What was extracted from it.
     pub record: RawRecord,
 }
 
-/// Something that is no record.
+/// Input that could not be read as a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// The line it began in, from 1.
+    /// The number of its first line, starting at 1.
     pub line: usize,
-    /// The byte of that line, from 1, where that is known.
+    /// The byte position in that line, starting at 1, if known.
     pub column: Option<usize>,
-    /// Why.
     pub why: Why,
 }
 
-/// Why something is no record.
+/// The reason that input could not be read as a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
-    /// It is no JSON object, where one must stand.
+    /// A JSON object was required, and the input is not one.
     Malformed,
-    /// It is longer than a line may be.
+    /// The input exceeds the line size limit.
     TooLong,
 }
 
@@ -99,18 +97,18 @@ impl fmt::Display for Refused {
             write!(f, ", column {column}")?;
         }
         match self.why {
-            Why::Malformed => f.write_str(": no JSON object that can be read"),
+            Why::Malformed => f.write_str(": not a valid JSON object"),
             Why::TooLong => write!(f, ": more than {LINE_BYTES_MAX} bytes"),
         }
     }
 }
 
-/// How a file is read, beyond what a request body gets.
+/// Options that apply to files but not to request bodies.
 #[derive(Clone, Debug, Default)]
 pub struct FileOptions {
     /// Which lines are joined.
     pub multiline: Multiline,
-    /// Whether the file is known to be a table. Otherwise its header must be convincing.
+    /// Whether the file is known to be a table. Otherwise it is detected from its header.
     pub is_table: bool,
 }
 
@@ -124,13 +122,13 @@ pub struct Reader {
     table: Option<Table>,
     parts: Parts,
     joiner: Joiner,
-    /// The time of the last line of text that had one. A line without a time inherits it.
+    /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
     last: Time,
     found: VecDeque<Result<Entry, Refused>>,
 }
 
 impl Reader {
-    /// A reader at the start of a request body.
+    /// Creates a reader for a request body.
     pub fn new(manner: Manner, moment: Moment) -> Self {
         Self {
             manner,
@@ -145,12 +143,13 @@ impl Reader {
         }
     }
 
-    /// The same for `/api/v1/records`, which keeps what its sender says: see [`crate::normalize::Source::is_explicit`].
+    /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
+    /// [`crate::normalize::Source::is_explicit`].
     pub fn explicit(manner: Manner, moment: Moment) -> Self {
         Self { is_explicit: true, ..Self::new(manner, moment) }
     }
 
-    /// A reader at the start of a file. [`Manner::Text`] joins no lines and knows no tables.
+    /// Creates a reader for a file. [`Manner::Text`] disables multi-line joining and table detection.
     pub fn of_file(manner: Manner, moment: Moment, options: FileOptions) -> Self {
         let mut reader = Self::new(manner, moment);
         if manner != Manner::Text {
@@ -162,13 +161,14 @@ impl Reader {
         reader
     }
 
-    /// Makes a new reader go on in a file, in its middle or after it was truncated. `earlier` has read the header, if it is a table.
+    /// Prepares a new reader to continue in the middle of a file or after truncation. If the file is a table, `earlier` must have read its
+    /// header.
     pub fn resume_after(&mut self, mut earlier: Self, is_truncated: bool) {
         while earlier.next_entry().is_some() {}
         self.table = earlier.table.map(|table| table.resumed(is_truncated));
     }
 
-    /// Reads a whole text only to add what its dates say about their order.
+    /// Scans a whole input only to collect evidence about its day/month order.
     pub fn survey_dates(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
         for piece in pieces.map(Some).chain([None]) {
             match piece {
@@ -180,49 +180,50 @@ impl Reader {
         evidence
     }
 
-    /// The next bytes. What came before must have been taken. The first piece tells the encoding, better the longer it is.
+    /// Supplies more input. All entries from earlier input must have been taken. The encoding is detected from the first piece, more
+    /// reliably the longer it is.
     pub fn feed(&mut self, piece: Bytes) {
         self.splitter.feed(piece);
     }
 
-    /// Nothing more will come: what has begun is whole.
+    /// Marks the end of the input, which completes any partial record.
     pub fn end(&mut self) {
         self.splitter.end();
     }
 
-    /// Everything that was written so far has been read. A later line without a time is new, and inherits none.
+    /// Signals that the current end of the file was reached. Later lines are new, so they do not inherit an earlier timestamp.
     pub fn caught_up(&mut self) {
         self.last = Time::Absent;
     }
 
-    /// The writer has been quiet for a while, so the lines that wait for a continuation are complete.
+    /// Signals that the writer is idle, which releases the lines held for a continuation.
     pub fn pause(&mut self) {
         self.flush(false);
         self.caught_up();
     }
 
-    /// It is later than when the reader was made.
+    /// Updates the current time.
     pub fn is_now(&mut self, now: i64) {
         self.moment.now = now;
     }
 
-    /// Whether something has begun that may go on: a line without its end, a part of one, or a wrapper.
+    /// Returns true if there is incomplete input: an unterminated line, a partial container line, or an open wrapper.
     pub fn has_begun(&self) -> bool {
         self.splitter.has_begun() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
     }
 
-    /// How many of the last whole lines wait for a continuation.
+    /// Returns the number of complete lines held back for a continuation.
     pub fn lines_held(&self) -> usize {
         let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(Table::first_line)).min();
         first.map_or(0, |first| self.splitter.line().saturating_sub(first))
     }
 
-    /// Whether an object broke off, and was read as lines.
+    /// Returns true if a truncated object was reread as lines.
     pub fn has_recovered(&self) -> bool {
         self.splitter.has_recovered()
     }
 
-    /// The next record, or what is none; `None` until more is fed.
+    /// Returns the next record or error, or `None` if more input is needed.
     pub fn next_entry(&mut self) -> Option<Result<Entry, Refused>> {
         loop {
             if let Some(found) = self.found.pop_front() {
@@ -269,7 +270,7 @@ impl Reader {
         if !is_cut {
             return self.read_record(line, &bytes, form);
         }
-        // Its length is what tells the caller that it is incomplete. Leading zero bytes can make it short.
+        // The caller detects truncation by the text's length, but stripping leading zero bytes can bring it under the limit.
         let text = encoding::text(&bytes);
         if text.len() <= LINE_BYTES_MAX {
             return self.emit(Err(Refused { line, column: None, why: Why::TooLong }));
@@ -333,7 +334,7 @@ impl Reader {
         self.joiner.push(multiline::Line { entry, is_timed, output: Some(output) }, &mut self.found);
     }
 
-    /// Emits something that is never joined, after the lines before it.
+    /// Emits an item that is never joined, after flushing the lines before it.
     fn emit(&mut self, found: Result<Entry, Refused>) {
         self.joiner.flush(&mut self.found);
         self.found.push_back(found);

@@ -1,7 +1,7 @@
-//! Joins the lines that form one record: a stack trace and the log line that announces it, or what a pattern says.
+//! Joins lines into multi-line records: a stack trace with the log line that introduces it, or lines grouped by a pattern.
 //!
-//! A record is complete only when a line arrives that does not continue it, so the last one is always held back. Lines that may start a
-//! trace, such as an exception and its message, are candidates: a frame confirms them, and otherwise each becomes a record of its own.
+//! A record is complete only when a line arrives that does not continue it, so the latest record is always held back. Lines that may start
+//! a trace, such as an exception and its message, are *candidates*. A stack frame confirms them; otherwise each becomes a separate record.
 
 use std::collections::VecDeque;
 use std::str::FromStr;
@@ -14,19 +14,19 @@ use crate::limits::LINE_BYTES_MAX;
 use crate::normalize::{Level, level_of_line};
 use crate::record::Text;
 
-/// The most lines between the start of a trace and its first frame.
+/// The maximum number of lines between the start of a trace and its first frame.
 const CANDIDATES_MAX: usize = 64;
-/// The most lines of a container's other output that may interrupt a trace.
+/// The maximum number of lines from a container's other output stream that may interrupt a trace.
 const DEFERRED_MAX: usize = 64;
-/// The most blank lines that are restored between two lines of a record.
+/// The maximum number of blank lines restored between two lines of a record.
 const BLANK_LINES_MAX: usize = 8;
 
 /// Which lines are joined.
 #[derive(Clone, Debug, Default)]
 pub enum Multiline {
-    /// None.
+    /// No lines are joined.
     Off,
-    /// Those of stack traces.
+    /// Stack traces are joined.
     #[default]
     Traces,
     /// A line that matches starts a record, and every other line continues one.
@@ -44,13 +44,12 @@ impl FromStr for Multiline {
     }
 }
 
-/// A line of text.
 #[derive(Debug)]
 pub(super) struct Line {
     pub(super) entry: Entry,
     /// Whether its text has a timestamp.
     pub(super) is_timed: bool,
-    /// The output of the container that wrote it.
+    /// The container's output stream (stdout or stderr), if a container wrote the line.
     pub(super) output: Option<Text>,
 }
 
@@ -60,15 +59,15 @@ impl Line {
     }
 }
 
-/// How the open record ends.
+/// The kind of text at the end of the open record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// It is no trace so far.
+    /// Not a stack trace so far.
     #[default]
     Plain,
-    /// In the frames of Java, .NET or Node.
+    /// In Java, .NET or Node stack frames.
     Frames,
-    /// In the message of a cause.
+    /// In the message of a `Caused by` line.
     Cause,
     /// In the `{ .. }` that Node prints after the frames.
     Properties,
@@ -76,7 +75,7 @@ enum State {
     PythonFrames,
     /// After the last line of a Python traceback.
     PythonEnd,
-    /// Before the next of two chained tracebacks.
+    /// Between two chained Python tracebacks.
     PythonChained,
 }
 
@@ -85,14 +84,14 @@ pub(super) struct Joiner {
     mode: Multiline,
     /// The first line of the open record.
     first: Option<Line>,
-    /// Its text, once it has several lines, and the number of the last.
+    /// The record's text, once it has several lines. `last_line` is the number of its last line.
     joined: String,
     last_line: usize,
     state: State,
     candidates: Vec<Line>,
-    /// Whether the candidates are a message of several lines, which any line without a marker continues.
+    /// Whether the candidates are a multi-line message, which any line without a level marker continues.
     is_in_message: bool,
-    /// Lines of the other output, which wait for the end of a trace.
+    /// Lines from the container's other output stream, deferred until the trace ends.
     deferred: Vec<Line>,
 }
 
@@ -104,12 +103,12 @@ impl Joiner {
         Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
     }
 
-    /// The number of the first line that is held back.
+    /// Returns the number of the first line that is held back.
     pub(super) fn first_line(&self) -> Option<usize> {
         self.first.as_ref().or(self.candidates.first()).map(|line| line.entry.line)
     }
 
-    /// Whether the pattern makes this line continue the open record, although it may look like JSON.
+    /// Returns true if, by the start pattern, this line continues the open record even though it may look like JSON.
     pub(super) fn is_continued_by(&self, line: &[u8]) -> bool {
         let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
         is_open && matches!(&self.mode, Multiline::Start(start) if !start.is_match(line))
@@ -131,7 +130,7 @@ impl Joiner {
         }
     }
 
-    /// Ends the open record, and everything else that is held back.
+    /// Emits the open record and all other held lines.
     pub(super) fn flush(&mut self, out: &mut Out) {
         while self.first.is_some() || !self.candidates.is_empty() {
             self.end_record(out);
@@ -158,7 +157,7 @@ impl Joiner {
             }
             (State::PythonFrames, Shape::Header | Shape::Other) => self.append(line, State::PythonEnd, out),
             (State::PythonFrames | State::PythonEnd, Shape::Chained) => self.confirm(line, State::PythonChained, out),
-            // Where records start with a timestamp, the rest of a long exception message cannot be one.
+            // If records start with a timestamp, a line without one must continue the exception message.
             (State::PythonEnd, Shape::Header | Shape::Indented | Shape::Other) if self.is_timed() => {
                 self.confirm(line, State::PythonEnd, out);
             }
@@ -222,7 +221,7 @@ impl Joiner {
         }
     }
 
-    /// A frame has come. Decides which of the lines before it belong to its trace.
+    /// Handles a stack frame, deciding which of the preceding lines belong to its trace.
     fn start_trace(&mut self, line: Line, state: State, out: &mut Out) {
         let shapes: Vec<Shape> = self.candidates.iter().map(|line| Shape::of(line.bytes())).collect();
         let uncaught = shapes.first().filter(|shape| **shape == Shape::Uncaught).map(|_| 0);
@@ -230,7 +229,7 @@ impl Joiner {
         let is_only_header = shapes.iter().filter(|shape| **shape == Shape::Header).count() == 1;
         let continues = match self.state {
             State::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
-            // zap writes each function on a line of its own, before its file.
+            // zap writes each function name on a separate line, before its file.
             State::Frames => {
                 self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
             }
@@ -254,7 +253,7 @@ impl Joiner {
 
     fn append(&mut self, mut line: Line, state: State, out: &mut Out) {
         let Some(first) = &self.first else { return self.begin(line, state, out) };
-        // The splitter skips blank lines, but a container's blank line has a prefix and arrives.
+        // The splitter skips blank lines, but a container's blank lines have a prefix and do arrive here.
         let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
         let breaks = 1 + skipped.min(BLANK_LINES_MAX);
         if self.joined.len().max(first.bytes().len()) + breaks + line.bytes().len() > LINE_BYTES_MAX {
@@ -274,13 +273,13 @@ impl Joiner {
         (self.last_line, self.state, self.first) = (line.entry.line, state, Some(line));
     }
 
-    /// The level of a record that starts with this line. A trace without a marker is an error.
+    /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
     fn level_of(&self, first: &Line) -> Level {
         let level = level_of_line(first.bytes());
         if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
     }
 
-    /// Emits the open record, and each candidate as a record of its own.
+    /// Emits the open record, then each candidate as a separate record.
     fn end_record(&mut self, out: &mut Out) {
         if let Some(mut first) = self.first.take() {
             if !self.joined.is_empty() {

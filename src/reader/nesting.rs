@@ -1,16 +1,16 @@
-//! Finds the end of a JSON object byte by byte, or the line at which it turns out to have broken off.
+//! Scans a JSON object byte by byte to find its end, or the line at which it proves to be truncated.
 //!
-//! It does not validate JSON. It only checks what a cut line violates: a string has no line break, and the first byte of each line must be
-//! able to follow the last byte of the line before.
+//! This does not validate JSON. It checks only the rules that truncation breaks: a string cannot contain a line break, and the first byte
+//! of each line must be able to follow the last byte of the previous one.
 
-/// What a byte means for the object.
+/// The effect of one byte on the object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The object goes on.
+    /// The object continues.
     Inside,
-    /// It is the object's last byte.
+    /// The byte ends the object.
     End,
-    /// It cannot belong to the object.
+    /// The byte cannot be part of the object.
     Broken,
 }
 
@@ -21,23 +21,23 @@ pub(super) struct Nesting {
     objects: u64,
     in_string: bool,
     is_escaped: bool,
-    /// The last byte outside a string that is not white space, and whether a line has begun since.
+    /// The last non-whitespace byte outside a string. `is_new_line` is set if a line has started since.
     last: u8,
     is_new_line: bool,
 }
 
 impl Nesting {
-    /// Whether an object has begun and not ended.
+    /// Returns true while inside an object.
     pub(super) fn is_open(&self) -> bool {
         self.depth > 0
     }
 
-    /// Starts within an object, after the list that is one of its members.
+    /// Resumes inside an object, just after an array member.
     pub(super) fn resume_object(&mut self) {
         *self = Self { depth: 1, objects: 1, last: b']', ..Self::default() };
     }
 
-    /// Takes the next byte. The first must be `{`.
+    /// Processes the next byte. The first must be `{`.
     #[inline]
     pub(super) fn step(&mut self, byte: u8) -> Step {
         if self.in_string {

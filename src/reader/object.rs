@@ -1,5 +1,5 @@
-//! One JSON object of a file or a body. This adds to the shared rules for documents what only files have: the object `labels`, Docker's
-//! `json-file` format, and the byte arrays of `journalctl -o json`.
+//! Converts one JSON object from a file or body into a record. In addition to the shared document rules, it handles the `labels` object,
+//! Docker's `json-file` format, and the byte arrays of `journalctl -o json`.
 
 use std::borrow::Cow;
 
@@ -14,13 +14,13 @@ use crate::normalize::{Layout, Pairs, RawRecord};
 use crate::record::Text;
 use crate::time::Moment;
 
-/// Container runtimes cut lines that are longer.
+/// Container runtimes split lines longer than this.
 const CONTAINER_PART_BYTES: usize = 16 << 10;
 
-/// Reads an object that takes all of these bytes. Also says which part of a line it is, if Docker wrote it.
+/// Parses `bytes` as a single object. If Docker wrote it, also returns its stream and whether it completes a line.
 ///
 /// # Errors
-/// The column at which the bytes stop being an object.
+/// The column of the first syntax error.
 pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<(RawRecord, Option<Part>), usize> {
     let valid;
     let (mut document, source) = match Document::read_exactly(bytes) {
@@ -44,11 +44,11 @@ pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<
 fn error_column(bytes: &[u8]) -> usize {
     let mut json = serde_json::Deserializer::from_slice(bytes);
     let read = json.deserialize_map(Skip { depth: 0 }).and_then(|()| json.end());
-    // serde counts columns from 1, and says 0 where a line has not begun.
+    // serde's columns start at 1, but it reports 0 at the very start of a line.
     read.err().map_or(1, |error| error.column().max(1))
 }
 
-/// Removes the object `labels`, and gives its members valid label names.
+/// Removes the `labels` object and returns its members, with names converted to valid label names.
 fn take_labels(document: &mut Document) -> Pairs {
     let mut labels = Pairs::new();
     document.0.retain(|(name, value)| {
@@ -63,7 +63,7 @@ fn take_labels(document: &mut Document) -> Pairs {
     labels
 }
 
-/// Undoes what Docker and `journalctl` do to the text of a record.
+/// Removes the encoding that Docker and `journalctl` apply to a record's text.
 fn unwrap_text(document: &mut Document, at: usize) -> Option<Part> {
     let is_docker =
         document.0.iter().all(|(name, _)| matches!(name.as_bytes(), b"log" | b"stream" | b"time" | b"attrs"));

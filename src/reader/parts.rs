@@ -1,4 +1,4 @@
-//! Joins what container runtimes cut: they write a long line in parts of 16 KiB.
+//! Rejoins long lines that container runtimes split into 16 KiB parts.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +6,16 @@ use super::Entry;
 use crate::limits::LINE_BYTES_MAX;
 use crate::record::Text;
 
-/// A line, or a part of one, that a runtime wrote.
+/// Describes a line or partial line written by a container runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Part {
-    /// Which of its outputs the container wrote to: `stdout` or `stderr`.
+    /// The output stream: `stdout` or `stderr`.
     pub(super) output: Text,
-    /// Whether the line ends here.
+    /// Whether this part ends the line.
     pub(super) is_last: bool,
 }
 
-/// Lines that have begun, by output.
+/// The unfinished line of each output stream.
 #[derive(Debug, Default)]
 pub(super) struct Parts(BTreeMap<Text, (Entry, String)>);
 
@@ -24,7 +24,7 @@ impl Parts {
         self.0.is_empty()
     }
 
-    /// Adds a part; answers the line where it is whole. It has the time and the fields of its first part.
+    /// Adds a part, and returns the line if it is complete. The line has the timestamp and fields of its first part.
     pub(super) fn join(&mut self, entry: Entry, part: &Part) -> Option<Entry> {
         let Some((_, text)) = self.0.get_mut(&part.output) else {
             if part.is_last {
@@ -34,14 +34,14 @@ impl Parts {
             self.0.insert(part.output.clone(), (entry, text));
             return None;
         };
-        // A line that is too long is cut or refused later, so the rest of it is not needed.
+        // An oversized line is truncated or rejected later, so the rest is not needed.
         if text.len() <= LINE_BYTES_MAX {
             text.push_str(entry.record.text.as_str());
         }
         if part.is_last { self.0.remove(&part.output).map(whole) } else { None }
     }
 
-    /// A line whose end never came, and its output.
+    /// Removes and returns an unfinished line and its output stream.
     pub(super) fn take_any(&mut self) -> Option<(Entry, Text)> {
         self.0.pop_first().map(|(output, begun)| (whole(begun), output))
     }

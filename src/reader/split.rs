@@ -1,4 +1,4 @@
-//! Cuts a text into what holds one record each: lines, or JSON objects that may be spread over several.
+//! Splits input into one piece per record: lines, or JSON objects that may span several lines.
 
 use std::mem;
 
@@ -12,17 +12,17 @@ use crate::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
 use crate::normalize::Pairs;
 use crate::record::Text;
 
-/// What holds a record.
+/// How records are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// A line.
+    /// One record per line.
     Lines,
-    /// An object, wherever it begins and ends.
+    /// One record per JSON object, regardless of line breaks.
     Objects,
 }
 
 impl Form {
-    /// What a text is that begins so; `None` where that takes more of it.
+    /// Detects the delimiting from the start of the input. Returns `None` if more input is needed.
     fn of(text: &[u8], manner: Manner, is_end: bool) -> Option<Self> {
         let text = text.trim_ascii_start();
         let Some(first) = text.first() else { return is_end.then_some(Self::Lines) };
@@ -36,7 +36,7 @@ impl Form {
                 _ => Some(Self::Lines),
             },
             b'{' => match memchr::memchr(b'\n', text) {
-                // The object goes on in the next line.
+                // The object continues on the next line.
                 Some(end) if text[..end].trim_ascii_end().last().is_some_and(|last| b"{[,".contains(last)) => {
                     Some(Self::Objects)
                 }
@@ -51,18 +51,18 @@ impl Form {
 /// The bytes of one record.
 #[derive(Debug)]
 pub(super) struct Piece {
-    /// The line it begins in, from 1.
+    /// The number of its first line, starting at 1.
     pub(super) line: usize,
     pub(super) bytes: Bytes,
-    /// Whether it was longer than `READ_BYTES_MAX`, and only its start is here.
+    /// Whether it was truncated to `READ_BYTES_MAX`.
     pub(super) is_cut: bool,
     pub(super) form: Form,
 }
 
-/// Where the splitter is in an object that wraps a list of records.
+/// The splitter's position in an object that wraps a list of records.
 #[derive(Debug)]
 enum Wrapper {
-    /// In the list. These are the fields that its records share.
+    /// In the list, whose records share these fields.
     List(Pairs),
     /// After the list.
     Rest,
@@ -73,20 +73,20 @@ pub(super) struct Splitter {
     manner: Manner,
     decoder: Decoder,
     form: Option<Form>,
-    /// What was fed, and how far it is read.
+    /// The latest input. `at` is the read position in it.
     fed: Bytes,
     at: usize,
-    /// What has begun before that.
+    /// The start of the current record, from earlier input.
     begun: Vec<u8>,
     is_too_long: bool,
-    /// The line that is read, and that in which `begun` begins.
+    /// The current line number. `begins` is the line on which `begun` starts.
     line: usize,
     begins: usize,
     nesting: Nesting,
-    /// The unread lines of an object that broke off, and the number of the first.
+    /// The unread lines of a truncated object, and the number of the first.
     broken: (Bytes, usize),
     has_recovered: bool,
-    /// Whether the text is one JSON array.
+    /// Whether the input is a single JSON array.
     is_list: bool,
     is_end: bool,
     /// Whether wrappers are recognized.
@@ -145,12 +145,12 @@ impl Splitter {
         self.wrapper.is_some()
     }
 
-    /// The fields that the last piece has from its wrapper.
+    /// Returns the fields that the last piece inherits from its wrapper.
     pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
         if let Some(Wrapper::List(shared)) = &self.wrapper { shared } else { &[] }
     }
 
-    /// The number of the line that is read next.
+    /// Returns the number of the next line to read.
     pub(super) fn line(&self) -> usize {
         self.line
     }
@@ -175,7 +175,7 @@ impl Splitter {
             if !matches!(self.wrapper, Some(Wrapper::Rest)) {
                 return Some(piece);
             }
-            // Another wrapper may follow, as in files that were concatenated.
+            // Another wrapper may follow, as in concatenated files.
             (self.wrapper, self.form) = (None, None);
             if piece.form == Form::Lines {
                 return Some(piece);
@@ -188,7 +188,7 @@ impl Splitter {
         }
     }
 
-    /// `None` if that takes more of the text.
+    /// Detects how records are delimited. Returns `None` if more input is needed.
     fn decide_form(&mut self) -> Option<Form> {
         let text = &self.fed[self.at..];
         let searched = &text[..text.len().min(READ_BYTES_MAX)];
@@ -208,7 +208,7 @@ impl Splitter {
         self.form
     }
 
-    /// The next line that is not blank.
+    /// Returns the next non-blank line.
     fn next_line(&mut self) -> Option<Piece> {
         loop {
             let rest = &self.fed[self.at..];
@@ -229,18 +229,18 @@ impl Splitter {
         }
     }
 
-    /// The next object of a list or a sequence. What stands between two of them is a line.
+    /// Returns the next object of an array or sequence. Text between objects is returned as lines.
     fn next_object(&mut self) -> Option<Piece> {
         if !self.nesting.is_open() {
             if !self.begun.is_empty() || self.is_too_long {
-                // A line between two objects, whose end had not come.
+                // Continue an unterminated line between two objects.
                 return self.next_line();
             }
             self.skip_between();
             match self.fed.get(self.at) {
                 None => return None,
                 Some(b'{') => {}
-                // The members after the list are read as an object of their own.
+                // The members after the list are read as a separate object.
                 Some(b']') if self.wrapper.is_some() => {
                     (self.wrapper, self.at) = (Some(Wrapper::Rest), self.at + 1);
                     self.nesting.resume_object();
@@ -260,7 +260,7 @@ impl Splitter {
                 Step::Broken => return self.break_off(at),
             }
             self.line += usize::from(byte == b'\n');
-            // An object of many lines that has no end in sight must not take them all with it.
+            // Give up on an oversized multi-line object, so that it does not swallow all following lines.
             if byte == b'\n' && self.begun.len() + (at - self.at) > READ_BYTES_MAX - LINE_BYTES_MAX {
                 return self.break_off(at);
             }
@@ -273,7 +273,7 @@ impl Splitter {
         None
     }
 
-    /// Ends an incomplete object before this byte. Its lines are read one by one, since some may be records of their own.
+    /// Ends a truncated object before `at`. Its lines are reread individually, because some may be complete records.
     fn break_off(&mut self, at: usize) -> Option<Piece> {
         (self.nesting, self.has_recovered) = (Nesting::default(), true);
         let bytes = self.take(at - self.at);
@@ -298,9 +298,9 @@ impl Splitter {
         None
     }
 
-    /// Skips all white space: a blank line here would be no line, and what follows it is an object again.
+    /// Skips whitespace and punctuation between objects. Blank lines are not records, and an object may follow them.
     fn skip_between(&mut self) {
-        // After a broken object the lines may be plain text, which keeps its brackets.
+        // After a truncated object the lines may be plain text, so keep their brackets.
         let signs: &[u8] = if self.wrapper.is_some() || self.has_recovered && !self.is_list { b"," } else { b",[]" };
         let is_between = |byte: &&u8| byte.is_ascii_whitespace() || signs.contains(byte);
         while let Some(byte) = self.fed.get(self.at).filter(is_between) {
@@ -315,14 +315,14 @@ impl Splitter {
         self.fed.slice(self.at - length..self.at)
     }
 
-    /// Keeps the beginning of something whose end has not come.
+    /// Buffers the start of an incomplete record.
     fn keep(&mut self, bytes: &[u8]) {
         let room = READ_BYTES_MAX - self.begun.len();
         self.is_too_long |= bytes.len() > room;
         self.begun.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
-    /// All of something that ends with these bytes.
+    /// Completes the buffered record with `bytes`.
     fn whole(&mut self, mut bytes: Bytes, form: Form) -> Piece {
         if !self.begun.is_empty() || bytes.len() > READ_BYTES_MAX {
             self.keep(&bytes);

@@ -1,8 +1,9 @@
-//! Tables: CSV and TSV files with a header, and W3C logs with a `#Fields` line. The row stays the line, and its columns become fields.
+//! Reads tables: CSV and TSV files with a header, and W3C logs with a `#Fields` line. Each row is kept as the line, and its columns become
+//! fields.
 //!
-//! The header is the only line that does not become a record, so it counts only once the row after it confirms it. Lines before it, such
-//! as a title, are ordinary text. If neither the file's name nor the names of the columns suggest a table, only the first line can be
-//! the header, and it is stored as well.
+//! The header is the only line that is not stored, so it is accepted only once the next row confirms it. Lines before it, such as a title,
+//! are ordinary text. If neither the file name nor the column names suggest a table, only the first line can be the header, and it is
+//! stored as well.
 
 use std::collections::VecDeque;
 
@@ -13,34 +14,34 @@ use crate::limits::LINE_BYTES_MAX;
 use crate::record::Text;
 use crate::time::Moment;
 
-/// How far into a file its header may be.
+/// The header must be within this many lines of the start.
 const HEADER_WITHIN_LINES: usize = 16;
 
-/// A line and its number.
+/// A line number and its text.
 type Line = (usize, Text);
 
 #[derive(Debug)]
 pub(super) enum Output {
     Row(Entry),
-    /// A line that is no row.
+    /// A line that is not a table row.
     Other(usize, Text),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Table {
-    /// Whether the file is known to be a table, by its name or by a flag.
+    /// Whether the file is known to be a table, from its name or a flag.
     is_expected: bool,
     /// How many more lines may be the header.
     lines_left: usize,
     columns: Option<Columns>,
-    /// The header, while it may still turn out to be a line of text.
+    /// The header line, kept in case it turns out to be ordinary text.
     header: Option<Line>,
     is_confirmed: bool,
-    /// Whether a W3C log has said that its times are not in UTC.
+    /// Whether a W3C log declared that it uses local time instead of UTC.
     is_local: bool,
-    /// The lines of a row whose last quote is open.
+    /// The lines of a row with an unclosed quote.
     open: Vec<Line>,
-    /// Their bytes, and the cells that have ended in them.
+    /// The size of those lines and the number of cells completed in them.
     open_size: (usize, usize),
 }
 
@@ -50,17 +51,17 @@ impl Table {
         Self { is_expected, lines_left: HEADER_WITHIN_LINES, columns, header, is_confirmed, is_local, open, open_size }
     }
 
-    /// Whether a line that starts like this must go through [`Table::push`].
+    /// Returns true if this line must be passed to [`Table::push`].
     pub(super) fn wants(&self, line: &[u8]) -> bool {
         self.lines_left > 0 || self.columns.is_some() || line.starts_with(b"#")
     }
 
-    /// The number of the first line that is held back.
+    /// Returns the number of the first line that is held back.
     pub(super) fn first_line(&self) -> Option<usize> {
         self.header.as_ref().filter(|_| !self.is_confirmed).or(self.open.first()).map(|(number, _)| *number)
     }
 
-    /// The same table for a reader that goes on in the file. At the start of a truncated file, a new header may come.
+    /// Returns the state for a reader that resumes in the file. At the start of a truncated file, a new header may appear.
     pub(super) fn resumed(self, is_at_start: bool) -> Self {
         let Some(columns) = self.columns.filter(|columns| self.is_confirmed || columns.has_known_names()) else {
             return Self {
@@ -78,13 +79,13 @@ impl Table {
     }
 
     pub(super) fn push(&mut self, line: Line, moment: &Moment, out: &mut Vec<Output>) {
-        // A title does not start with a timestamp, so such a line shows that this is an ordinary log.
+        // A title does not start with a timestamp, so such a line indicates an ordinary log.
         let is_log = self.columns.is_none() && !self.is_expected && moment.parse_start(line.1.as_bytes()).is_some();
         self.lines_left = if is_log { 0 } else { self.lines_left.saturating_sub(1) };
         self.take_all(VecDeque::from([line]), moment, out);
     }
 
-    /// Releases what is held back. Unless this is the end of the file, a likely header goes on waiting for its first row.
+    /// Releases the held lines. Except at the end of the file, a likely header keeps waiting for its first row.
     pub(super) fn flush(&mut self, is_end: bool, moment: &Moment, out: &mut Vec<Output>) {
         while !self.open.is_empty() {
             let mut again = VecDeque::new();
@@ -113,7 +114,7 @@ impl Table {
                 }
                 continue;
             }
-            // Each line is read once, and a stray quote shows at the next quote at the latest. So the cost stays linear.
+            // Each line is scanned once, and a stray quote is detected by the next quote at the latest, so the cost stays linear.
             let (continued, (bytes, cells)) = (continue_row(&line.1, columns.separator), &mut self.open_size);
             *bytes += line.1.len() + line.0.saturating_sub(self.open.last().map_or(0, |(number, _)| *number));
             *cells += continued.map_or(0, |(ended, _)| ended);
@@ -144,7 +145,7 @@ impl Table {
             out.push(Output::Other(number, text));
             return None;
         }
-        // Files that were concatenated repeat their header.
+        // Concatenated files repeat their header.
         let is_repeated = self.is_confirmed && self.header.as_ref().is_some_and(|(_, header)| *header == text);
         if is_repeated || number == 1 && line.len() == 5 && line.starts_with("sep=") {
             return None;
@@ -157,20 +158,20 @@ impl Table {
         let Some(columns) = columns.filter(|columns| may_be_unknown || columns.has_known_names()) else {
             return Some((number, text));
         };
-        // A header from before the file was truncated is not a line of it.
+        // Discard a header from before the file was truncated.
         self.header.take_if(|_| number == 1);
         self.drop_header(out);
         (self.columns, self.header) = (Some(columns), Some((number, text)));
         None
     }
 
-    /// The header was a line of text after all.
+    /// Emits the presumed header as an ordinary line.
     fn drop_header(&mut self, out: &mut Vec<Output>) {
         out.extend(self.header.take().map(|(number, text)| Output::Other(number, text)));
         (self.columns, self.is_confirmed) = (None, false);
     }
 
-    /// Ends the open row. `cells` is `None` if its quote never closed. Lines that must be read again go to the front of `again`.
+    /// Ends the open row. `cells` is `None` if a quote was never closed. Lines that must be reread are pushed to the front of `again`.
     fn end_row(&mut self, cells: Option<Cells>, moment: &Moment, again: &mut VecDeque<Line>, out: &mut Vec<Output>) {
         let mut lines = std::mem::take(&mut self.open);
         let Some(columns) = &mut self.columns else { return };
@@ -194,7 +195,7 @@ impl Table {
     }
 }
 
-/// The text of a row, with the blank lines that the splitter skipped.
+/// Joins the lines of a row, restoring the blank lines that the splitter skipped.
 fn join(lines: &[Line]) -> Text {
     let [(first, text), rest @ ..] = lines else { return Text::default() };
     if rest.is_empty() {

@@ -29,7 +29,7 @@ fn entries(text: impl AsRef<[u8]>) -> Vec<Entry> {
     found.into_iter().map(|read| read.unwrap()).collect()
 }
 
-/// Text, time and fields, as a test names them.
+/// Returns an entry's text, its time relative to `AT`, and its fields.
 fn shown(entry: &Entry) -> (String, Option<i64>, Vec<(String, String)>) {
     let fields = entry.record.fields.iter().map(|(name, value)| (name.as_str().to_owned(), value.as_str().to_owned()));
     (entry.record.text.as_str().to_owned(), entry.record.time.nanos().map(|time| time - AT), fields.collect())
@@ -43,7 +43,7 @@ fn one(text: impl AsRef<[u8]>, want: &str, time: Option<i64>, fields: &[(&str, &
 }
 
 #[test]
-fn an_object_has_its_time_its_text_and_every_other_field() {
+fn json_object_yields_time_text_and_fields() {
     one(
         r#"{"time":1797883200123,"level":50,"msg":"boom\n\tat f"}"#,
         "boom\n\tat f",
@@ -70,7 +70,7 @@ fn an_object_has_its_time_its_text_and_every_other_field() {
 }
 
 #[test]
-fn a_time_that_is_not_understood_is_a_field_and_is_said() {
+fn unparseable_timestamp_is_invalid_and_kept_as_a_field() {
     let found = entries(r#"{"time":"yesterday","msg":"x"}"#);
     assert!(found[0].record.time == Time::Invalid);
     assert_eq!(shown(&found[0]).2, [("time".to_owned(), "yesterday".to_owned())]);
@@ -79,7 +79,7 @@ fn a_time_that_is_not_understood_is_a_field_and_is_said() {
 }
 
 #[test]
-fn numbers_and_what_is_nested_stay_as_they_are_written() {
+fn numbers_and_nested_values_keep_their_source_text() {
     let line = r#"{"msg":"x","version":1.10,"id":123456789012345678901234567890,"n":-1.5e3,"in":{"a" : [1.0, "\u00e9 \"q\""]}}"#;
     let fields = [
         ("version", "1.10"),
@@ -91,7 +91,7 @@ fn numbers_and_what_is_nested_stay_as_they_are_written() {
 }
 
 #[test]
-fn labels_are_apart_from_fields_and_have_names_that_labels_may_have() {
+fn labels_object_yields_labels_with_valid_names() {
     let found = entries(r#"{"msg":"x","labels":{"app.kubernetes.io/name":"shop","n":3}}"#);
     let labels: Vec<_> = found[0].record.labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     assert_eq!(labels, [("app_kubernetes_io_name", "shop"), ("n", "3")]);
@@ -99,7 +99,7 @@ fn labels_are_apart_from_fields_and_have_names_that_labels_may_have() {
 }
 
 #[test]
-fn lines_have_the_time_that_they_begin_with() {
+fn timestamps_of_common_line_formats_are_detected() {
     for (line, time) in [
         ("2026-12-21 20:00:00,123 - app - ERROR - x", Some(123_000_000)),
         ("Dec 21 20:00:00 web-1 sshd[900]: hello", Some(0)),
@@ -135,7 +135,7 @@ fn lines_have_the_time_that_they_begin_with() {
 }
 
 #[test]
-fn a_line_without_a_time_has_that_of_the_line_before() {
+fn line_without_a_timestamp_inherits_the_previous_one() {
     let found = entries("2026-12-21 20:00:00 boom\r\n\tat f\r\n\r\n2026-12-21 20:00:01 next\n");
     let times: Vec<_> = found
         .iter()
@@ -146,7 +146,7 @@ fn a_line_without_a_time_has_that_of_the_line_before() {
 }
 
 #[test]
-fn what_a_container_runtime_cut_is_joined() {
+fn split_container_lines_are_joined() {
     let stamp = "2026-12-21T20:00:00.1Z";
     let lines = format!(
         "{stamp} stdout P one, \n{stamp} stderr F between\n{stamp} stdout F and two\n{stamp} stdout F \n{stamp} stdout P cut off"
@@ -177,7 +177,7 @@ fn objects_may_be_in_a_list_or_spread_over_lines() {
 }
 
 #[test]
-fn what_must_be_json_and_is_not_is_refused_by_its_place() {
+fn invalid_json_is_rejected_with_line_and_column() {
     let found = read_in(Manner::First, b"{\"msg\":\"x\"}\n{\"msg\":x}\nbad", usize::MAX);
     let refused: Vec<_> =
         found.iter().filter_map(|read| read.as_ref().err()).map(|why| (why.line, why.column)).collect();
@@ -190,13 +190,13 @@ fn what_must_be_json_and_is_not_is_refused_by_its_place() {
 }
 
 #[test]
-fn a_character_that_is_none_costs_no_other() {
+fn invalid_unicode_does_not_affect_other_characters() {
     one(r#"{"msg":"cut \ud83d","n":"\ud83d\ude00 \\ud83d"}"#, "cut \u{fffd}", None, &[("n", "\u{1f600} \\ud83d")]);
     one(b"{\"msg\":\"caf\xe9\"}", "café", None, &[]);
 }
 
 #[test]
-fn a_line_that_is_too_long_keeps_its_start_and_costs_no_other() {
+fn oversized_line_is_truncated_without_affecting_others() {
     for long in [LINE_BYTES_MAX + 1, 3 << 20] {
         let text = format!("one\n{}\ntwo", "x".repeat(long));
         let lengths: Vec<_> = read_in(Manner::Any, text.as_bytes(), 1 << 16)
@@ -208,7 +208,7 @@ fn a_line_that_is_too_long_keeps_its_start_and_costs_no_other() {
 }
 
 #[test]
-fn an_object_that_breaks_off_anywhere_costs_no_line_after_it() {
+fn truncated_object_does_not_swallow_later_lines() {
     let whole = r#"{"msg":"cut","ids":[1,{"a":"b\"c"}],"user":{"id":7},"n":1}"#;
     for before in ["", "{\n \"msg\": \"first\"\n}\n"] {
         for end in 1..whole.len() {
@@ -229,14 +229,14 @@ fn texts_with(options: FileOptions, text: &str) -> Vec<String> {
     found.into_iter().map(|read| read.unwrap().record.text.as_str().to_owned()).collect()
 }
 
-/// Asserts that these records, written one after the other, are read back.
+/// Asserts that these records, joined by line breaks, are read back unchanged.
 #[track_caller]
 fn stay_apart(records: &[&str]) {
     assert_eq!(texts_with(FileOptions::default(), &records.join("\n")), records);
 }
 
 #[test]
-fn a_trace_joins_the_line_that_announces_it_and_no_routine_line() {
+fn stack_trace_joins_the_preceding_error_line_but_not_an_info_line() {
     let java = "java.io.IOException: no disk\nsecond line\n\tat a.B.c(B.java:1)\nCaused by: a.Bad: x\nmore\n\tat d.E.f(E.java:2)\n\t... 3 more";
     let python = "Traceback (most recent call last):\n  File \"a.py\", line 7\n    f()\nKeyError: 'x'";
     for trace in [java, python] {
@@ -274,7 +274,7 @@ fn lines_that_only_resemble_a_trace_stay_separate() {
 }
 
 #[test]
-fn the_other_output_of_a_container_does_not_break_a_trace() {
+fn interleaved_container_stdout_does_not_split_a_stderr_trace() {
     let lines =
         ["stderr F a.Bad: x", "stderr F \tat a.B.c(B.java:1)", "stdout F between", "stderr F \tat d.E.f(E.java:2)"];
     let text: String = lines.iter().map(|line| format!("2026-12-21T20:00:00Z {line}\n")).collect();
@@ -314,7 +314,7 @@ fn a_pause_releases_the_held_lines_and_a_later_line_inherits_no_time() {
 }
 
 #[test]
-fn a_row_stays_the_line_and_its_columns_become_fields() {
+fn table_row_is_kept_as_the_line_and_columns_become_fields() {
     let row = "2026-12-21T20:00:00Z;\"two\n\nlines; \"\"q\"\"\";";
     let found = entries(format!("Report;;\nExported by;alice\nAt;2026\ntime;note;empty\n{row}\n"));
     let texts: Vec<&str> = found.iter().map(|entry| entry.record.text.as_str()).collect();
@@ -324,7 +324,7 @@ fn a_row_stays_the_line_and_its_columns_become_fields() {
 }
 
 #[test]
-fn text_with_separators_is_no_table_and_a_stray_quote_costs_no_row() {
+fn text_with_separators_is_not_a_table_and_a_stray_quote_loses_no_row() {
     stay_apart(&["starting, please wait, thanks", "loaded, 12, files"]);
     stay_apart(&["INFO\tmain\tstarted", "INFO\tdb\t42"]);
     stay_apart(&[
@@ -343,7 +343,7 @@ fn text_with_separators_is_no_table_and_a_stray_quote_costs_no_row() {
 }
 
 #[test]
-fn many_stray_quotes_and_a_cell_of_many_lines_keep_their_rows() {
+fn stray_quotes_and_multi_line_cells_preserve_row_boundaries() {
     let cell = format!("INFO,\"{}y\"", "x\n".repeat(5_000));
     for row in ["INFO,\"cut", "INFO,x\",\"7", &cell] {
         let rows = vec![format!("2026-12-20 10:00:00,{row}"); 200_000 / row.len().max(20)];
@@ -375,7 +375,7 @@ fn a_reader_that_resumes_within_a_table_knows_its_columns() {
 }
 
 #[test]
-fn each_event_of_a_wrapper_is_a_record_and_nothing_beside_them_is_dropped() {
+fn wrapped_events_become_records_and_other_members_are_kept() {
     let event = r#"{"timestamp":1797883200000,"message":"x"}"#;
     let text = format!(
         r#"{{"logGroup":"g","logEvents":[{event},{event}],"nextToken":"t"}}{{"Records":[]}} {{"events":[{event}],"n":1}}"#
@@ -390,7 +390,7 @@ fn each_event_of_a_wrapper_is_a_record_and_nothing_beside_them_is_dropped() {
 }
 
 #[test]
-fn json_with_numbers_that_are_not_finite_is_json() {
+fn json_with_non_finite_numbers_is_parsed() {
     one(r#"{"msg":"x","loss":NaN,"in":{"max":-Infinity}}"#, "x", None, &[("loss", "NaN"), ("in.max", "-Infinity")]);
     one(r#"{"loss":NaN}"#, r#"{"loss":"NaN"}"#, None, &[]);
 }
@@ -399,7 +399,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn a_text_is_read_alike_however_it_is_cut(text in r#"(?s)([\[\]{}",:\\ \n\r\fPFa-c0-9]|"msg"|\{"msg":"x"\}|2026-12-21T20:00:00Z stdout ){0,24}"#, piece in 1_usize..20) {
+    fn result_does_not_depend_on_how_the_input_is_chunked(text in r#"(?s)([\[\]{}",:\\ \n\r\fPFa-c0-9]|"msg"|\{"msg":"x"\}|2026-12-21T20:00:00Z stdout ){0,24}"#, piece in 1_usize..20) {
         for manner in [Manner::Any, Manner::First, Manner::Text, Manner::Json] {
             prop_assert_eq!(read_in(manner, text.as_bytes(), piece), read_in(manner, text.as_bytes(), usize::MAX));
         }

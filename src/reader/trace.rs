@@ -2,16 +2,16 @@
 
 use crate::normalize::{Level, level_of_line};
 
-/// What a line looks like.
+/// The role that a line may have in a stack trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// A line that occurs only within a trace: `at shop.Cart.add(Cart.java:7)`, `... 3 more`.
     Frame,
-    /// `Caused by: ..`, whose message may go on in the next lines.
+    /// `Caused by: ..`, whose message may continue on the next lines.
     Cause,
     /// `java.io.IOException: ..`, `TypeError: ..`, or a Go function. It is part of a trace only if a frame follows.
     Header,
-    /// The first line of an uncaught error, which no log line announces.
+    /// The first line of an uncaught error, which no log line introduces.
     Uncaught,
     /// `panic: ..`
     GoPanic,
@@ -34,13 +34,13 @@ fn contains(text: &[u8], part: &str) -> bool {
     memchr::memmem::find(text, part.as_bytes()).is_some()
 }
 
-/// Whether a text ends with a line number, as in `app.js:3`.
+/// Returns true if `text` ends with a line number, as in `app.js:3`.
 fn ends_with_position(text: &[u8]) -> bool {
     let digits = text.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     digits > 0 && text[..text.len() - digits].ends_with(b":")
 }
 
-/// What follows `at `. It tells a frame from `at least one (or two)`.
+/// Returns true if the text after `at ` looks like a call site, unlike `at least one (or two)`.
 fn is_call(call: &[u8]) -> bool {
     let call = call.strip_suffix(b" {").unwrap_or(call);
     let name = call.split(|byte| *byte == b' ').next().unwrap_or(call);
@@ -67,14 +67,14 @@ fn is_exception(text: &[u8]) -> bool {
     }
 }
 
-/// Whether a line continues the output of a Go panic, beside the indented ones.
+/// Returns true if a line continues the output of a Go panic.
 pub(super) fn is_of_go(line: &[u8]) -> bool {
     let function = line.split(|byte| *byte == b' ').next().unwrap_or(line);
     line.ends_with(b")") && function.contains(&b'(')
         || starts_with_any(line, &["created by ", "[signal ", "exit status ", "runtime stack:", "...", "\t"])
 }
 
-/// Whether a line continues the trace of Node after its frames.
+/// Returns true for the version line that Node prints after a stack trace.
 pub(super) fn is_node_version(line: &[u8]) -> bool {
     line.starts_with(b"Node.js v")
 }
@@ -120,7 +120,8 @@ impl Shape {
     }
 }
 
-/// Whether a trace that follows this line belongs to it. After a routine line, it is more likely an uncaught error.
+/// Returns true if a trace that follows this line belongs to it. After a routine log line, a trace is more likely an unrelated uncaught
+/// error.
 pub(super) fn announces_a_trace(line: &[u8], is_timed: bool) -> bool {
     match level_of_line(line) {
         Level::Unknown => {

@@ -13,22 +13,23 @@ use serde::de::IgnoredAny;
 use crate::json::Document;
 use crate::normalize::{Pairs, Role, flatten_into, role};
 
+/// The member names that hold the list of records.
 const LISTS: [&str; 5] = ["Records", "records", "Events", "events", "logEvents"];
-/// What an API response has beside its records, for the next request.
+/// Pagination members of an API response, which are dropped.
 const PAGING: [&str; 5] = ["nextToken", "NextToken", "nextForwardToken", "nextBackwardToken", "searchedLogStreams"];
 
 /// The start of a wrapper.
 #[derive(Debug)]
 pub(super) struct Opening {
-    /// Its bytes, including the `[`.
+    /// The length in bytes, including the `[`.
     pub(super) length: usize,
     pub(super) shared: Pairs,
 }
 
-/// Why a text has no opening.
+/// The reason that no wrapper was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoOpening {
-    /// More of the text may show one.
+    /// More input is needed to decide.
     Yet,
     Never,
 }
@@ -52,7 +53,7 @@ impl Cursor<'_> {
     fn value<T: for<'de> Deserialize<'de>>(&mut self) -> Result<T, NoOpening> {
         let mut values = serde_json::Deserializer::from_slice(self.0).into_iter();
         let value = values.next().ok_or(NoOpening::Yet)?.map_err(|error| {
-            // A number that is cut after its sign or its point is reported as invalid, not as incomplete.
+            // A number truncated after its sign or decimal point is reported as invalid, not as incomplete.
             let line = self.0.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
             let is_at_end = error.column() >= line.len() && self.0.as_ptr_range().end == line.as_ptr_range().end;
             if error.is_eof() || is_at_end { NoOpening::Yet } else { NoOpening::Never }
@@ -61,7 +62,7 @@ impl Cursor<'_> {
         Ok(value)
     }
 
-    /// Checks that a list of records starts here: its first item has a time, or it is empty and no other data follows.
+    /// Checks that a list of records starts here: either its first item has a timestamp, or it is empty and no other data follows.
     fn expect_records(mut self) -> Result<(), NoOpening> {
         if self.peek()? == b']' {
             self.expect(b']')?;
@@ -81,7 +82,7 @@ impl Cursor<'_> {
     }
 }
 
-/// Reads the start of a wrapper. An object with a text or a time of its own is a record instead.
+/// Parses the start of a wrapper. An object with its own message or timestamp is a record instead.
 pub(super) fn opening(text: &[u8]) -> Result<Opening, NoOpening> {
     let (mut cursor, mut members_end) = (Cursor(text), None);
     cursor.expect(b'{')?;
@@ -110,7 +111,7 @@ fn without_paging(mut members: Document) -> Document {
     members
 }
 
-/// Whether the members after the list, given as an object, hold anything that should become a record.
+/// Returns true if the members after the list, given as an object, contain anything that should become a record.
 pub(super) fn has_data(rest: &Bytes) -> bool {
     Document::read(rest).is_none_or(|members| !without_paging(members).0.is_empty())
 }

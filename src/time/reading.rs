@@ -1,4 +1,4 @@
-//! The result of reading a timestamp, and how one file decides between `day/month` and `month/day`.
+//! The result of parsing a timestamp, and the choice between `day/month` and `month/day` for a file.
 
 /// The order of day and month in a date such as `01/02/2026`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,23 +9,21 @@ pub enum DateOrder {
     MonthFirst,
 }
 
-/// The timestamp of a record, in nanoseconds since the Unix epoch.
+/// A record's parsed timestamp, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Time {
-    /// The record has none.
+    /// The record has no timestamp.
     #[default]
     Absent,
-    /// The record has one that cannot be used.
+    /// The record has an unusable timestamp.
     Invalid,
-    /// It has one meaning.
+    /// An unambiguous timestamp.
     At(i64),
-    /// Its date is valid in only one order, which is evidence for the other dates of the file.
+    /// The date is valid in only one day/month order, which is evidence for the other dates in the file.
     Ordered(i64, DateOrder),
-    /// Its date is valid in both orders.
+    /// The date is valid in both orders.
     Ambiguous {
-        /// Its meaning if the day comes first.
         day_first: i64,
-        /// Its meaning if the month comes first.
         month_first: i64,
         /// Whether it was written with AM or PM.
         is_twelve_hour: bool,
@@ -39,22 +37,22 @@ impl From<Option<i64>> for Time {
 }
 
 impl Time {
-    /// The timestamp, if it has exactly one meaning.
+    /// Returns the timestamp if it is unambiguous.
     pub fn nanos(self) -> Option<i64> {
         if let Self::At(nanos) | Self::Ordered(nanos, _) = self { Some(nanos) } else { None }
     }
 
-    /// Whether its meaning depends on the date order of its file.
+    /// Returns true if the value depends on the file's date order.
     pub fn is_ambiguous(self) -> bool {
         matches!(self, Self::Ambiguous { .. })
     }
 
-    /// Whether it has at least one meaning.
+    /// Returns true unless the timestamp is absent or invalid.
     pub fn is_readable(self) -> bool {
         !matches!(self, Self::Absent | Self::Invalid)
     }
 
-    /// The timestamp, given the date order of its file.
+    /// Returns the timestamp, resolving ambiguity with `order`.
     pub fn in_order(self, order: Option<DateOrder>) -> Option<i64> {
         match (self, order) {
             (Self::Ambiguous { day_first, .. }, Some(DateOrder::DayFirst)) => Some(day_first),
@@ -63,13 +61,13 @@ impl Time {
         }
     }
 
-    /// The order to assume for a record that is not part of a file: AM and PM suggest the United States.
+    /// Returns the order to assume for a record that is not part of a file. AM or PM suggests the US order.
     pub fn likely_order(self) -> Option<DateOrder> {
         matches!(self, Self::Ambiguous { is_twelve_hour: true, .. }).then_some(DateOrder::MonthFirst)
     }
 }
 
-/// What the dates of one file say about their order.
+/// The date orders observed in one file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DateEvidence {
     day_first: bool,
@@ -77,13 +75,12 @@ pub struct DateEvidence {
 }
 
 impl DateEvidence {
-    /// Adds the timestamp of one record.
     pub fn add(&mut self, time: Time) {
         self.day_first |= matches!(time, Time::Ordered(_, DateOrder::DayFirst));
         self.month_first |= matches!(time, Time::Ordered(_, DateOrder::MonthFirst));
     }
 
-    /// The order of the file. `None` if no date shows it, or if dates contradict each other.
+    /// Returns the file's date order, or `None` if no date reveals it or the dates conflict.
     pub fn order(self) -> Option<DateOrder> {
         match (self.day_first, self.month_first) {
             (true, false) => Some(DateOrder::DayFirst),

@@ -1,40 +1,41 @@
-//! Times as loggers, shells and servers spell them, with what the spelling leaves out.
+//! Parses the timestamp formats of loggers, shells and servers, and fills in a missing year or time zone.
 //!
 //! ```text
-//! 2026-12-21T20:00:00.123456789+01:00   2026-12-21 20:00:00,123   2026/12/21 20:00:00   20261221T200000Z
-//! 21/Dec/2026:20:00:00 +0100            21-Dec-2026 20:00:00.123  21.12.2026 20:00:00   12/21/2026 8:00:00 PM
-//! Mon, 21 Dec 2026 20:00:00 GMT         Mon Dec 21 20:00:00 CET 2026                    Dec 21 20:00:00
+//!   2026-12-21T20:00:00.123456789+01:00   2026-12-21 20:00:00,123   2026/12/21 20:00:00   20261221T200000Z
+//!   21/Dec/2026:20:00:00 +0100            21-Dec-2026 20:00:00.123  21.12.2026 20:00:00   12/21/2026 8:00:00 PM
+//!   Mon, 21 Dec 2026 20:00:00 GMT         Mon Dec 21 20:00:00 CET 2026                    Dec 21 20:00:00
 //! ```
 //!
-//! A timestamp without a year is of the last twelve months. One without a zone is in the configured zone; if that puts it in the future,
-//! the zone must be wrong and the timestamp is invalid.
+//! A timestamp without a year is assumed to be within the last twelve months. One without a zone uses the configured zone. If that puts it
+//! in the future, the zone must be wrong and the timestamp is invalid.
 
 use super::zone::meanings;
 use super::{DateOrder, NANOS, Time, Zone, days_in, days_since_epoch, to_nanos};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
 const DAY: i64 = 86_400;
-/// The first letters of the months.
+/// The three-letter month abbreviations.
 pub(crate) const MONTHS: [&[u8; 3]; 12] =
     [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
 const WEEKDAYS: [&[u8; 3]; 7] = [b"mon", b"tue", b"wed", b"thu", b"fri", b"sat", b"sun"];
 
-/// The context that supplies what a timestamp leaves out.
+/// The current time and default time zone, used to complete partial timestamps.
 #[derive(Clone, Debug)]
 pub struct Moment {
-    /// Now, in nanoseconds since the Unix epoch.
+    /// The current time, in nanoseconds since the Unix epoch.
     pub now: i64,
-    /// The zone of timestamps that name none.
+    /// The time zone for timestamps that have none.
     pub zone: Zone,
 }
 
 impl Moment {
-    /// Now, where clocks show UTC.
+    /// Creates a context with UTC as the default zone.
     pub fn utc(now: i64) -> Self {
         Self { now, zone: Zone::UTC }
     }
 
-    /// Reads a text that is a timestamp and nothing else. A number is in seconds, milliseconds, microseconds or nanoseconds, by its size.
+    /// Parses text that consists only of a timestamp. A number is taken as seconds, milliseconds, microseconds or nanoseconds, by its
+    /// magnitude.
     pub fn parse(&self, text: &str) -> Time {
         if let Some(spelled) = rfc3339(text.as_bytes()) {
             return spelled.resolve(self);
@@ -45,17 +46,17 @@ impl Moment {
             return Time::At(nanos);
         }
         let mut cursor = Cursor(text.as_bytes());
-        // Go adds its own clock to a time that it prints.
+        // Go appends its monotonic clock reading when it prints a time.
         let spelled = cursor.spelled().filter(|_| cursor.0.is_empty() || cursor.0.starts_with(b" m="));
         spelled.map_or(Time::Invalid, |spelled| spelled.resolve(self))
     }
 
-    /// Like [`Moment::parse`], for a timestamp that must have exactly one meaning.
+    /// Like [`Moment::parse`], but returns only an unambiguous timestamp.
     pub fn read(&self, text: &str) -> Option<i64> {
         self.parse(text).nanos()
     }
 
-    /// Reads the date and time at the start of a text. Also returns their length in bytes.
+    /// Parses a date and time at the start of `text`. Also returns their length in bytes.
     pub fn parse_start(&self, text: &[u8]) -> Option<(Time, usize)> {
         let mut cursor = Cursor(text);
         let spelled = cursor.spelled()?;
@@ -63,30 +64,30 @@ impl Moment {
         is_over.then(|| (spelled.resolve(self), text.len() - cursor.0.len()))
     }
 
-    /// Like [`Moment::parse_start`], for a timestamp that must have exactly one meaning.
+    /// Like [`Moment::parse_start`], but returns only an unambiguous timestamp.
     pub fn read_start(&self, text: &[u8]) -> Option<(i64, usize)> {
         self.parse_start(text).and_then(|(time, length)| Some((time.nanos()?, length)))
     }
 
-    /// Whether a timestamp is further ahead than clocks differ.
+    /// Returns true if a timestamp is further in the future than the allowed clock skew.
     pub fn is_ahead(&self, nanos: i64) -> bool {
         nanos > self.now.saturating_add(i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).unwrap_or(i64::MAX))
     }
 }
 
-/// The value of up to 18 digits.
+/// Parses up to 18 decimal digits.
 fn decimal(digits: &[u8]) -> Option<i64> {
     digits.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0')))
 }
 
-/// The nanoseconds of the digits behind the point of a second.
+/// Converts the digits of a fractional second to nanoseconds.
 fn nanos_of(fraction: &[u8]) -> Option<i64> {
     const WORTH: [i64; 10] = [0, 100_000_000, 10_000_000, 1_000_000, 100_000, 10_000, 1_000, 100, 10, 1];
     let (counted, finer) = fraction.split_at(fraction.len().min(9));
     finer.iter().all(u8::is_ascii_digit).then_some(decimal(counted)? * WORTH[counted.len()])
 }
 
-/// A short way for what most programs send: `2026-12-21T20:00:00.123Z`, or the same with an offset.
+/// A fast path for the most common format: `2026-12-21T20:00:00.123Z`, or the same with an offset.
 fn rfc3339(text: &[u8]) -> Option<Spelled> {
     let (head, rest) =
         text.split_first_chunk::<19>().filter(|(head, _)| [4, 7, 10, 13, 16].map(|at| head[at]) == *b"--T::")?;
@@ -119,7 +120,7 @@ fn rfc3339(text: &[u8]) -> Option<Spelled> {
     })
 }
 
-/// A number of seconds or of a thousandth, a millionth or a billionth of them since the epoch: whichever is nearest to this century.
+/// Parses a Unix time in seconds, milliseconds, microseconds or nanoseconds, choosing the unit that puts it closest to this century.
 fn number(text: &str) -> Option<i64> {
     let (whole, rest) = text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'-').count());
     let nanos = if rest.is_empty() { 0 } else { nanos_of(rest.strip_prefix('.')?.as_bytes())? };
@@ -133,29 +134,29 @@ fn number(text: &str) -> Option<i64> {
     whole.checked_mul(unit)?.checked_add(if text.starts_with('-') { -part } else { part })
 }
 
-/// A time as it is written, with what it leaves out.
+/// The components of a timestamp, before defaults are applied.
 #[derive(Clone, Copy, Debug, Default)]
 struct Spelled {
     year: Option<i64>,
     month: i64,
     day: i64,
-    /// Seconds of the day.
+    /// Seconds since midnight.
     seconds: i64,
     nanos: i64,
     zone: Written,
-    /// Whether `day` and `month` are only the first and the second number of the date.
+    /// Whether the day/month order is unknown, so `day` and `month` are just the first and second number.
     is_unordered: bool,
     is_twelve_hour: bool,
 }
 
-/// The zone of a timestamp as it is written.
+/// The time zone given in a timestamp.
 #[derive(Clone, Copy, Debug, Default)]
 enum Written {
     #[default]
     Absent,
     /// Seconds east of UTC.
     Offset(i64),
-    /// An abbreviation, by the offsets that it can mean.
+    /// An abbreviation, with the offsets it can mean.
     Name(&'static [i64]),
 }
 
@@ -178,7 +179,7 @@ impl Spelled {
 
     fn nanos(&self, moment: &Moment) -> Option<i64> {
         let year = self.year.unwrap_or_else(|| {
-            // Clocks further east show tomorrow.
+            // Allow one day ahead, for time zones further east.
             let latest = moment.now.div_euclid(NANOS) + DAY;
             let this = year_of(latest);
             if self.wall(this).is_some_and(|wall| wall <= latest) { this } else { this - 1 }
@@ -192,7 +193,7 @@ impl Spelled {
         to_nanos(wall - offset, self.nanos)
     }
 
-    /// What a clock on the wall shows in this year, in seconds since 1970; `None` where the year has no such day.
+    /// Returns the local wall-clock time in `year`, as seconds since 1970, or `None` if the date does not exist.
     fn wall(&self, year: i64) -> Option<i64> {
         let is_day = (1..=12).contains(&self.month) && (1..=days_in(year, self.month)).contains(&self.day);
         is_day.then(|| days_since_epoch(year, self.month, self.day) * DAY + self.seconds)
@@ -205,7 +206,7 @@ fn year_of(seconds: i64) -> i64 {
     (about..).find(|year| days_since_epoch(year + 1, 1, 1) > day).unwrap_or(about)
 }
 
-/// What is left to read.
+/// The unparsed rest of the input.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -218,7 +219,7 @@ impl<'a> Cursor<'a> {
         while self.eat(byte).is_some() {}
     }
 
-    /// A number of at most so many digits, and how many it has.
+    /// Consumes up to `most` digits. Returns their value and count.
     fn number(&mut self, most: usize) -> Option<(i64, usize)> {
         let length = self.0.iter().take(most).take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.0.split_at(length);
@@ -234,12 +235,12 @@ impl<'a> Cursor<'a> {
         word
     }
 
-    /// The place in a list of a word, which may be written out.
+    /// Consumes an abbreviated or full name and returns its index in `names`.
     fn one_of(&mut self, names: &[&[u8; 3]]) -> Option<i64> {
         let before = self.0;
         let word = self.word();
         let at = names.iter().position(|name| word.len() >= 3 && word[..3].eq_ignore_ascii_case(*name));
-        // "Decoding" is no month, and "Sundry" no day.
+        // Reject words such as "Decoding" and "Sundry" that merely start like a month or weekday.
         let found = at.filter(|_| word.len() == 3 || is_written_out(word));
         if found.is_none() {
             self.0 = before;
@@ -252,7 +253,7 @@ impl<'a> Cursor<'a> {
         if first.is_ascii_digit() { self.numbered() } else { self.worded() }
     }
 
-    /// A time that begins with a number.
+    /// Parses a timestamp that starts with a number.
     fn numbered(&mut self) -> Option<Spelled> {
         let (first, digits) = self.number(8)?;
         match digits {
@@ -297,7 +298,7 @@ impl<'a> Cursor<'a> {
         self.eat(separator)?;
         let year = match self.number(4)? {
             (year, 4) => year,
-            // `26/12/20` can be read in three ways. The year 0 makes it invalid, which is reported.
+            // `26/12/20` has three interpretations. The year 0 makes it invalid, so that it is reported.
             (_, 2) if separator == b'/' => 0,
             _ => return None,
         };
@@ -308,7 +309,7 @@ impl<'a> Cursor<'a> {
         self.clock(Spelled { year: Some(year), day: first, month: second, is_unordered, ..Spelled::default() })
     }
 
-    /// A time that begins with the name of a day or a month.
+    /// Parses a timestamp that starts with a weekday or month name.
     fn worded(&mut self) -> Option<Spelled> {
         if self.one_of(&WEEKDAYS).is_some() {
             self.skip(b',');
@@ -344,7 +345,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The time of day and its zone.
+    /// Parses the time of day and the time zone.
     fn clock(&mut self, date: Spelled) -> Option<Spelled> {
         let (mut hour, minute, second) = match self.number(6)? {
             (compact, 6) => (compact / 10_000, compact / 100 % 100, compact % 100),
@@ -377,7 +378,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// The fraction of a second, behind a point, a comma or, with three digits, a colon.
+    /// Parses a fractional second after a period, a comma or, if it has three digits, a colon.
     fn fraction(&mut self) -> i64 {
         let length = self.0.iter().skip(1).take_while(|byte| byte.is_ascii_digit()).count();
         let is_one = match self.0.first() {
@@ -393,7 +394,7 @@ impl<'a> Cursor<'a> {
         nanos_of(digits).unwrap_or(0)
     }
 
-    /// Whether it is the afternoon, where the clock has twelve hours.
+    /// Parses AM or PM. Returns true for PM.
     fn half_of_day(&mut self) -> Option<bool> {
         let before = self.0;
         // Java and .NET write a narrow no-break space here since Unicode CLDR 42.
@@ -410,7 +411,7 @@ impl<'a> Cursor<'a> {
         half
     }
 
-    /// An abbreviation, an offset, both, or a name such as `Europe/Berlin`.
+    /// Parses a zone abbreviation, an offset, both, or a name such as `Europe/Berlin`.
     fn zone(&mut self, time: &Spelled) -> Written {
         let before = self.0;
         let is_apart = self.eat(b' ').is_some();
@@ -432,7 +433,7 @@ impl<'a> Cursor<'a> {
         Written::Offset(named.map_or(0, |meanings| meanings[0]) + offset)
     }
 
-    /// The offset at this time of the zone whose name starts with `area`, which has just been read.
+    /// Parses the rest of an IANA zone name whose `area` was just consumed, and returns its offset at `time`.
     fn region(&mut self, area: &[u8], time: &Spelled) -> Option<i64> {
         const AREAS: [&[u8]; 8] =
             [b"Africa", b"America", b"Asia", b"Atlantic", b"Australia", b"Europe", b"Indian", b"Pacific"];
@@ -445,7 +446,7 @@ impl<'a> Cursor<'a> {
         Some(offset)
     }
 
-    /// `+01:00`, `+0100` or `+01`, and after an abbreviation also `+1`.
+    /// Parses `+01:00`, `+0100` or `+01`. After an abbreviation, also accepts `+1`.
     fn offset(&mut self, is_apart: bool, is_named: bool) -> Option<i64> {
         let sign = match self.0.first()? {
             b'+' => 1,
@@ -463,7 +464,7 @@ impl<'a> Cursor<'a> {
         (hours <= 23 && minutes <= 59).then_some(sign * (hours * 3_600 + minutes * 60))
     }
 
-    /// Tells the zone in `20:00:00 -03 [77] LOG:` from the number in `20:00:00 -12 degrees`.
+    /// Distinguishes the offset in `20:00:00 -03 [77] LOG:` from the number in `20:00:00 -12 degrees`.
     fn ends_bare_offset(&self, hours: i64) -> bool {
         match self.0 {
             [b' ', next, ..] if next.is_ascii_lowercase() => hours < 10,
@@ -472,7 +473,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The name of a zone behind its offset: ` CET`, ` (Central European Standard Time)`.
+    /// Skips a zone name that follows an offset, such as ` CET` or ` (Central European Standard Time)`.
     fn comment(&mut self) {
         if let Some(rest) = self.0.strip_prefix(b" (") {
             if let Some(end) = rest.iter().position(|byte| *byte == b')') {
@@ -547,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_with_slashes_has_every_meaning_that_the_calendar_allows() {
+    fn date_with_slashes_yields_every_valid_interpretation() {
         let (day_first, month_first) = (AT - 20 * DAY * NANOS, AT - 343 * DAY * NANOS);
         let both = Time::Ambiguous { day_first, month_first, is_twelve_hour: true };
         assert_eq!(moment().parse("01/12/2026 8:00:00 PM"), both);
@@ -558,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_loggers_write_them() {
+    fn common_logger_formats_are_parsed() {
         for (text, want) in [
             ("2026-12-21T20:00:00Z", AT),
             ("2026-12-21T21:00:00.123456789+01:00", AT + 123_456_789),
@@ -604,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_in_two_ways_is_not_read() {
+    fn ambiguous_or_invalid_timestamps_are_not_parsed() {
         for text in [
             "01/02/2026 10:00:00",
             "2026-12-21 20:00:00 XYZ",
@@ -624,16 +625,16 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_a_year_is_of_the_last_twelve_months() {
+    fn timestamp_without_a_year_is_within_the_last_twelve_months() {
         let of = |now, text| Moment::utc(now).read(text);
         let new_year = (1_797_883_200 + 11 * DAY) * NANOS;
         assert_eq!(of(new_year, "Dec 21 20:00:00"), Some(AT));
-        assert_eq!(of(AT, "Dec 22 19:59:59"), None, "it is ahead by more than clocks differ");
+        assert_eq!(of(AT, "Dec 22 19:59:59"), None, "further ahead than the allowed clock skew");
         assert_eq!(of(AT, "Dec 23 20:00:00"), Some(AT - 363 * DAY * NANOS));
     }
 
     #[test]
-    fn a_time_without_a_zone_is_local_and_never_ahead() {
+    fn timestamp_without_a_zone_is_local_and_never_in_the_future() {
         let berlin = Moment { now: AT, zone: zone("CET-1") };
         assert_eq!(berlin.read("2026-12-21 21:00:00"), Some(AT));
         assert_eq!(berlin.read("2026-12-21 20:00:00Z"), Some(AT));
@@ -641,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_at_the_start_of_a_line_ends_where_its_text_begins() {
+    fn leading_timestamp_ends_where_the_message_begins() {
         for (line, length) in [
             ("2026-12-21 20:00:00,123 - app - ERROR - x", 23),
             ("2026-12-21 20:00:00 -1 left", 19),
@@ -668,7 +669,7 @@ mod tests {
         }
 
         #[test]
-        fn a_year_is_that_of_its_days(days in -200_000_i64..200_000) {
+        fn year_of_returns_the_year_that_contains_the_day(days in -200_000_i64..200_000) {
             let year = year_of(days * DAY);
             prop_assert!(days_since_epoch(year, 1, 1) <= days && days < days_since_epoch(year + 1, 1, 1));
         }

@@ -1,4 +1,4 @@
-//! Time zones: the one that is configured for a source, and the abbreviations that logs write.
+//! Time zones: a source's configured zone, and the abbreviations that appear in logs.
 
 use std::str::FromStr;
 
@@ -56,12 +56,12 @@ const ABBREVIATIONS: [(&[u8], &[i64]); 44] = [
     (b"NZDT", &[13 * HOUR]),
 ];
 
-/// The offsets that an abbreviation can mean.
+/// Returns the offsets that an abbreviation can mean.
 pub(super) fn meanings(abbreviation: &[u8]) -> Option<&'static [i64]> {
     ABBREVIATIONS.iter().find(|(known, _)| *known == abbreviation).map(|(_, offsets)| *offsets)
 }
 
-/// The zone of timestamps that name none.
+/// The time zone for timestamps that have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Zone(Option<TimeZone>);
 
@@ -74,7 +74,7 @@ impl From<TimeZone> for Zone {
 impl FromStr for Zone {
     type Err = String;
 
-    /// Reads an IANA name or an offset. The rules are those in the binary, so all nodes read a timestamp alike.
+    /// Parses an IANA name or an offset. Uses the bundled time zone database, so that all nodes interpret timestamps identically.
     fn from_str(name: &str) -> Result<Self, String> {
         let rules = DateTimeParser::new().parse_time_zone_with(&TimeZoneDatabase::bundled(), name);
         rules.map(Self::from).map_err(|_| {
@@ -84,10 +84,9 @@ impl FromStr for Zone {
 }
 
 impl Zone {
-    /// Coordinated Universal Time.
     pub const UTC: Self = Self(None);
 
-    /// The offsets before and after a change of the clocks at this local time. They are equal at all other times.
+    /// Returns the offsets before and after a clock change at this local time. They are equal if there is no change.
     fn offsets(&self, wall: i64) -> [i64; 2] {
         let (Some(rules), Ok(wall)) = (&self.0, Timestamp::from_second(wall)) else { return [0; 2] };
         let offsets = match rules.to_ambiguous_timestamp(Offset::UTC.to_datetime(wall)).offset() {
@@ -97,12 +96,12 @@ impl Zone {
         offsets.map(|offset| offset.seconds().into())
     }
 
-    /// Seconds east of UTC at a local time, which is given in seconds since 1970.
+    /// Returns the offset in seconds east of UTC at a local time, given in seconds since 1970.
     pub(super) fn offset(&self, wall: i64) -> i64 {
         self.offsets(wall)[0]
     }
 
-    /// Picks the meaning of an abbreviation that this zone has at a local time, or else the most common one.
+    /// Picks the offset in `meanings` that this zone has at the given local time, or else the most common one.
     pub(super) fn choose(&self, meanings: &[i64], wall: i64) -> i64 {
         if let [only] = meanings {
             return *only;

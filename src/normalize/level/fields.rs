@@ -1,23 +1,23 @@
-//! The level that fields or labels state. A word wins over a number, because the meaning of a number depends on who wrote it.
+//! Finds the log level in fields or labels. A level name takes precedence over a number, whose meaning depends on the logger.
 
 use super::{Level, of_line};
 use crate::record::Text;
 
-/// What a number means in a field of some name.
+/// The numeric scale implied by a field's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scale {
-    /// As [`Level::of_number`], or Windows' scale in a Windows event.
+    /// The scale of [`Level::of_number`], or the Windows scale in a Windows event.
     Usual,
     /// Python's, where 50 is critical.
     Python,
     /// OpenTelemetry's, with four numbers for each level.
     OpenTelemetry,
-    /// A syslog severity, if the record comes from syslog or the journal. Jobs and tickets have priorities too.
+    /// A syslog severity, but only if the record comes from syslog or the journal, because jobs and tickets also have priorities.
     Priority,
 }
 
 fn scale(name: &[u8]) -> Option<Scale> {
-    // Most names fail here.
+    // Fast rejection for most names.
     if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
         return None;
     }
@@ -59,7 +59,7 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
             of_windows_number(number)
         }
         Scale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => None,
-        // Docker's drivers give 3 to all of stderr and 6 to all of stdout.
+        // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
         Scale::Usual | Scale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
             Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))
         }
@@ -87,12 +87,12 @@ fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: 
     numbered
 }
 
-/// The level that these names and values state.
+/// Returns the level given by these names and values.
 pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Option<Level> {
     search(fields, b"")
 }
 
-/// The level that the fields of a record state. Its line is read only if they hold a mere default.
+/// Returns the level given by a record's fields. The line is examined only if the fields hold a logger's default level.
 pub(in crate::normalize) fn stated<'a>(
     fields: impl Iterator<Item = &'a (Text, Text)> + Clone,
     line: &[u8],
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_state_the_level() {
+    fn level_is_read_from_common_field_names() {
         for (fields, want) in [
             (&[("app", "error"), ("Severity_Text", " WARN ")][..], Some(Level::Warn)),
             (&[("level", "loud"), ("lvl", "dbg")], Some(Level::Debug)),

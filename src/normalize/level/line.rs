@@ -1,7 +1,7 @@
-//! The level marker of a line. A level word in the message, as in `GET /error.png` or `no error was found`, is not a marker.
+//! Finds the level marker in a log line. A level word within the message, as in `GET /error.png` or `no error was found`, is not a marker.
 //!
-//! One automaton finds the candidates in the first `LEVEL_SCAN_BYTES`, and the bytes around each decide whether it counts. The first
-//! certain marker wins. It is a cheap guess, not a parser.
+//! An Aho-Corasick automaton finds candidates in the first `LEVEL_SCAN_BYTES`, and the surrounding bytes decide whether each is a marker.
+//! The first certain marker wins. This is a cheap heuristic, not a parser.
 
 use std::sync::LazyLock;
 
@@ -16,7 +16,7 @@ const LEADING_BYTES: usize = 64;
 /// How many columns may precede a level that is not in upper case.
 const COLUMNS_BEFORE_MAX: usize = 3;
 
-/// The starts of level words and keys. Up to 64 case-sensitive patterns are searched with vector instructions.
+/// Prefixes of level words and keys. The SIMD searcher supports up to 64 case-sensitive patterns.
 #[rustfmt::skip]
 const PATTERNS: [&str; 56] = [
     "level", "Level", "LEVEL", "lvl", "LVL", "sever", "Sever", "SEVER",
@@ -40,11 +40,11 @@ static AUTOMATON: LazyLock<AhoCorasick> = LazyLock::new(|| {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Marker {
     Certain(Level),
-    /// It counts only if the line has no certain one.
+    /// Used only if the line has no certain marker.
     Likely(Level),
 }
 
-/// The level of a line; `Unknown` if it has no marker.
+/// Returns the level of a line, or `Unknown` if it has no marker.
 pub(crate) fn of_line(line: &[u8]) -> Level {
     match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
         Some(Marker::Certain(level) | Marker::Likely(level)) => level,
@@ -52,9 +52,9 @@ pub(crate) fn of_line(line: &[u8]) -> Level {
     }
 }
 
-/// The certain marker near the start of a line.
+/// Returns the level of a certain marker near the start of a line.
 pub(super) fn leading_marker(line: &[u8]) -> Option<Level> {
-    // A JSON line has its level anywhere.
+    // In a JSON line, the level key can be anywhere.
     let bytes = if line.starts_with(b"{") { LEVEL_SCAN_BYTES } else { LEADING_BYTES };
     let end = bytes + line.iter().skip(bytes).take(16).take_while(|byte| byte.is_ascii_alphanumeric()).count();
     let Marker::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
@@ -79,14 +79,14 @@ fn first_marker(line: &[u8]) -> Option<Marker> {
     likely.or_else(|| starts_with_exception(line).then_some(Marker::Likely(Level::Error)))
 }
 
-/// `TypeError: ..`, `java.io.IOException: ..`
+/// Matches lines such as `TypeError: ..` and `java.io.IOException: ..`.
 fn starts_with_exception(line: &[u8]) -> bool {
     let (name, rest) =
         line.split_at(line.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'.').count());
     matches!(rest, [] | [b':', b' ', ..]) && (name.ends_with(b"Error") || name.ends_with(b"Exception"))
 }
 
-/// Markers that can only start a line: klog's letter, a syslog priority, Redis's sign, and the first line of an uncaught exception.
+/// Detects markers that only occur at the start of a line: klog's letter, a syslog priority, Redis's symbol, and an uncaught exception.
 fn of_prefix(line: &[u8]) -> Option<Level> {
     let starts_with = |start: &str| line.starts_with(start.as_bytes());
     match line {
@@ -112,7 +112,7 @@ pub(crate) fn split_priority(line: &[u8]) -> Option<(u8, &[u8])> {
     Some((priority & 7, &rest[digits + 1..]))
 }
 
-/// `812:M 21 Dec 2026 20:00:00.000 # text`
+/// Parses Redis lines such as `812:M 21 Dec 2026 20:00:00.000 # text`.
 fn of_redis(line: &[u8]) -> Option<Level> {
     let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let [b':', b'M' | b'S' | b'C' | b'X', b' ', rest @ ..] = &line[digits..] else { return None };
@@ -124,7 +124,7 @@ fn of_redis(line: &[u8]) -> Option<Level> {
     }
 }
 
-/// `level=warn`, `"severity": "WARN"`, `"logLevel":40`.
+/// Parses key-value markers such as `level=warn`, `"severity": "WARN"` and `"logLevel":40`.
 fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
     let keys = ["level", "lvl", "severity", "levelname", "severitytext", "leveldisplayname"];
     keys.iter().find(|known| key.eq_ignore_ascii_case(known.as_bytes()))?;
@@ -132,7 +132,7 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
         .iter()
         .find_map(|log| before.strip_suffix(log.as_bytes()))
         .unwrap_or(before);
-    // `compression_level=` and `/search?level=` say nothing about the line.
+    // Ignore keys such as `compression_level=` and `/search?level=`.
     matches!(without_colors_at_end(before), [] | [.., b' ' | b'\t' | b'"' | b'\'' | b',' | b'{' | b'[' | b'|'])
         .then_some(())?;
     let rest = after.strip_prefix(b"_text").or_else(|| after.strip_prefix(b"_name")).unwrap_or(after);
@@ -140,17 +140,17 @@ fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
     let [b'=' | b':', rest @ ..] = without_colors_at_start(rest).trim_ascii_start() else { return None };
     let (rest, _) = without_quote(without_colors_at_start(rest).trim_ascii_start());
     let value = &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()];
-    // In text a number is some other level, and in a Windows event it has another scale.
+    // A number is not a log level in plain text, and uses another scale in a Windows event.
     let is_inner = memchr::memchr_iter(b'{', before).count() > memchr::memchr_iter(b'}', before).count() + 1;
     let is_number_known = is_quoted && key != b"Level" && !is_inner;
     let number = || Level::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
     let level = Level::of_word(value).or_else(number)?;
-    // A key within a message or an inner object gives way to the line's own.
+    // A key inside a message or nested object ranks below the line's own key.
     let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
     Some(if is_inner || is_in_message { Marker::Likely(level) } else { Marker::Certain(level) })
 }
 
-/// Whether a text ends within a quoted string.
+/// Returns true if `text` ends inside a quoted string.
 fn is_in_quotes(text: &[u8]) -> bool {
     memchr::memchr_iter(b'"', text).filter(|at| !text[..*at].ends_with(b"\\")).count() % 2 == 1
 }
@@ -162,7 +162,7 @@ fn without_quote(text: &[u8]) -> (&[u8], bool) {
     }
 }
 
-/// Whether the header of a line ends here: its time, thread, process or source position.
+/// Returns true if `before` looks like a complete line header, ending in a time, thread, process or source position.
 fn ends_header(before: &[u8]) -> bool {
     let header = before.trim_ascii_end();
     let last_word = header.rsplit(|byte| *byte == b' ').next().unwrap_or(header);
@@ -174,7 +174,7 @@ fn ends_header(before: &[u8]) -> bool {
 fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
     let is_attached = |byte: &u8| byte.is_ascii_alphanumeric() || b"_/\\=?&%$@".contains(byte);
     let is_file_name = matches!(after, [b'.', next, ..] if next.is_ascii_alphanumeric());
-    // `"TRACE / HTTP/1.1"`
+    // An HTTP method, as in `"TRACE / HTTP/1.1"`.
     let is_method = before.ends_with(b"\"") && after.starts_with(b" /");
     if before.last().is_some_and(is_attached) || after.first().is_some_and(is_attached) || is_file_name || is_method {
         return None;
@@ -192,7 +192,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
     let is_quoted = || is_in_quotes(before);
     let is_after_header = || ends_header(before) || before.ends_with(b"\"") && is_quoted();
     let is_label = after.starts_with(b":") || word.eq_ignore_ascii_case(b"fatal") && after.starts_with(b" error:");
-    // A later column, such as the result `Error` of a CDN, describes something else.
+    // A later column, such as a CDN's result type `Error`, is not the log level.
     let is_early = || before.iter().filter(|byte| b"\t,;".contains(byte)).count() <= COLUMNS_BEFORE_MAX;
     if is_column && !before.starts_with(b"{") && (is_upper_case || is_early()) {
         return Some(Marker::Certain(level));
@@ -201,7 +201,7 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
         // In a JSON or logfmt line this may be part of the message, and the key may still follow.
         return Some(if is_quoted() { Marker::Likely(level) } else { Marker::Certain(level) });
     }
-    // `Error reading the file`. The other level words start too many ordinary sentences.
+    // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.
     let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
         .iter()
         .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
@@ -209,7 +209,8 @@ fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
     is_first_word.then_some(Marker::Likely(level))
 }
 
-/// Whether a sentence leads up to here, as in `state changed ERROR` or `no ERROR`. One other word may be a logger or a thread.
+/// Returns true if `before` reads like a sentence, as in `state changed ERROR` or `no ERROR`. A single other word may be a logger or thread
+/// name.
 fn follows_prose(before: &[u8]) -> bool {
     let Some(before) = before.strip_suffix(b" ") else { return false };
     let is_plain =
@@ -234,7 +235,7 @@ fn without_colors_at_end(mut text: &[u8]) -> &[u8] {
     text
 }
 
-/// Removes the color codes that a text starts with.
+/// Strips leading ANSI color codes.
 pub(crate) fn without_colors_at_start(mut text: &[u8]) -> &[u8] {
     while let Some(rest) = text.strip_prefix(b"\x1b[")
         && let Some(shorter) = rest[rest.iter().take_while(is_color_parameter).count()..].strip_prefix(b"m")
@@ -251,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_the_level_of_its_own_marker() {
+    fn level_markers_of_common_log_formats_are_detected() {
         for (line, want) in [
             ("081109 203615 148 INFO dfs.DataNode$PacketResponder: terminating", Level::Info),
             ("[Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv in error state 6", Level::Error),
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_word_in_the_message_is_no_marker() {
+    fn level_word_in_the_message_is_not_a_marker() {
         for line in [
             "192.0.2.1 - - \"GET /img/error.png HTTP/1.1\" 200 512",
             "192.0.2.1 - - \"TRACE / HTTP/1.1\" 405 0",
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_bytes_of_a_line_are_looked_at() {
+    fn only_the_start_of_a_line_is_scanned() {
         let mut line = vec![b' '; LEVEL_SCAN_BYTES];
         line.extend_from_slice(b"ERROR");
         assert_eq!(of_line(&line), Level::Unknown);

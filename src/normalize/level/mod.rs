@@ -1,4 +1,4 @@
-//! The level of a record: from a field that states it, else from a label, else from the marker in its line.
+//! Detects a record's log level: from a field, else from a label, else from a marker in the line.
 
 mod fields;
 mod line;
@@ -11,11 +11,11 @@ use crate::record::{Record, Text};
 /// The name of the field that carries the level.
 pub(crate) const DETECTED_LEVEL: Text = Text::from_static("detected_level");
 
-/// The severities of syslog, by number.
+/// The syslog severity names, indexed by number.
 pub(crate) const SEVERITIES: [&str; 8] =
     ["emergency", "alert", "critical", "error", "warning", "notice", "info", "debug"];
 
-/// How severe a record says it is.
+/// A record's log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Unknown,
@@ -29,7 +29,7 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// The value of `detected_level`.
+    /// Returns the value for `detected_level`.
     pub(crate) const fn text(self) -> Text {
         Text::from_static(match self {
             Self::Trace => "trace",
@@ -43,7 +43,7 @@ impl Level {
         })
     }
 
-    /// The level that a name or an abbreviation means, in any case.
+    /// Parses a level name or abbreviation, ignoring case.
     pub(crate) fn of_word(word: &[u8]) -> Option<Self> {
         let mut lower = [0; 16];
         let lower = lower.get_mut(..word.len())?;
@@ -61,7 +61,7 @@ impl Level {
         })
     }
 
-    /// The numbers of syslog, of pino and bunyan, and of Monolog. Their ranges do not overlap.
+    /// Maps the numeric levels of syslog, pino and bunyan, and Monolog. Their ranges do not overlap.
     fn of_number(number: u16) -> Option<Self> {
         Some(match number {
             7 | 20 | 100 => Self::Debug,
@@ -75,8 +75,8 @@ impl Level {
         })
     }
 
-    /// The level of a line that came with a syslog severity. `logger` and systemd give every line `notice` or `info` unless they are
-    /// told otherwise, so the record's other fields and then a marker in its line override those two.
+    /// Returns the level of a line with a syslog severity. `logger` and systemd default to `notice` or `info`, so those two are overridden
+    /// by the record's other fields, or else by a marker in the line.
     pub(crate) fn of_priority(severity: u8, fields: &[(Text, Text)], line: &[u8]) -> Self {
         let level = Self::of_number(severity.into()).unwrap_or(Self::Unknown);
         if level == Self::Info {
@@ -87,7 +87,7 @@ impl Level {
     }
 }
 
-/// Adds `detected_level`. If the client has set it, a known level only gets its usual spelling.
+/// Adds `detected_level`. If the client already set it to a known level, only normalizes the spelling.
 pub(super) fn add(record: &mut Record, of_stream: Option<Level>) {
     if let Some((_, given)) = record.metadata.iter_mut().rfind(|(name, _)| *name == DETECTED_LEVEL) {
         let as_field = || of_fields([(&b"level"[..], given.as_bytes())].into_iter());

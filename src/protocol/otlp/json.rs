@@ -1,4 +1,4 @@
-//! An `ExportLogsServiceRequest` in JSON: ids in hexadecimal digits, numbers with or without quotes. Unknown fields are passed over.
+//! Decodes an `ExportLogsServiceRequest` in JSON. IDs are hex strings, numbers may be quoted, and unknown fields are skipped.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -19,10 +19,10 @@ use crate::protocol::gather::Gather;
 use crate::record::Text;
 
 type Read<T> = Result<T, ProtocolError>;
-/// What is read later, one item at a time.
+/// A value whose parsing is deferred, so that arrays can be processed one item at a time.
 type Later<'j> = Option<&'j RawValue>;
 
-/// A list of bounded length whose items hold no further lists.
+/// An array with a length limit, for items that contain no further arrays.
 struct Few<T>(Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Few<T> {
@@ -38,7 +38,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Few<T> {
     }
 }
 
-/// serde borrows a `Cow` only where it stands alone.
+/// A wrapper is needed because serde borrows a `Cow` only if it is a direct field.
 #[derive(Deserialize)]
 struct Str<'j>(#[serde(borrow)] Cow<'j, str>);
 
@@ -127,11 +127,11 @@ fn unquoted(value: &RawValue) -> &str {
 }
 
 fn whole(value: Later<'_>, name: &str) -> Read<u64> {
-    let wrong = |_| ProtocolError::Json { what: format!("`{name}` is no whole number") };
+    let wrong = |_| ProtocolError::Json { what: format!("`{name}` is not an integer") };
     value.map_or(Ok(0), |value| unquoted(value).parse().map_err(wrong))
 }
 
-/// The body that texts are borrowed from.
+/// The request body, which strings are borrowed from.
 struct Source<'j>(&'j Bytes);
 
 impl<'j> Source<'j> {
@@ -176,7 +176,7 @@ impl<'j> Source<'j> {
     }
 
     fn log(&self, record: LogRecord<'_>) -> Read<Log> {
-        // OTLP wants the number. Encoders that know protobuf alone write its name.
+        // OTLP requires the number, but generic protobuf JSON encoders write the enum name.
         let named = record.severity_number.and_then(|value| unquoted(value).strip_prefix("SEVERITY_NUMBER_"));
         let id = |id: Option<Str<'_>>| id.map(|Str(id)| id.to_ascii_lowercase().into());
         Ok(Log {
@@ -225,7 +225,7 @@ impl<'j> Visitor<'j> for Request<'_, 'j> {
                 members.next_value::<IgnoredAny>()?;
             }
         }
-        // An empty request is good. One of something else is not, since it would be answered as stored.
+        // An empty request is valid. One with only unknown fields is rejected, because it would otherwise be reported as stored.
         if has_others && !has_logs { Err(A::Error::missing_field("resourceLogs")) } else { Ok(()) }
     }
 }

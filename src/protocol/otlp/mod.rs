@@ -1,7 +1,7 @@
-//! OpenTelemetry logs. `protobuf.rs` and `json.rs` read the two encodings; what becomes of a record is decided here.
+//! OpenTelemetry logs. `protobuf.rs` and `json.rs` parse the two encodings, and this module maps the result to records.
 //!
-//! Attributes of the resource that name a service or its place become labels. All other attributes are fields, as are severity, trace,
-//! span and scope. The body is the text. A map is read as a document, and any other value is written as JSON.
+//! Resource attributes that identify a service or where it runs become labels. All other attributes become fields, as do severity, trace,
+//! span and scope. The body becomes the line: a map is treated as a document, and other non-string values are written as JSON.
 
 pub(super) mod json;
 pub(super) mod protobuf;
@@ -14,7 +14,7 @@ use crate::protocol::ProtocolError;
 use crate::record::Text;
 use crate::time::{Moment, Time};
 
-/// What changes with each start of a process stays a field: the pod, the job, `service.instance.id`.
+/// The resource attributes that become labels. Those that change on every restart stay fields: the pod, the job and `service.instance.id`.
 const LABELS: [&str; 14] = [
     "service_name",
     "service_namespace",
@@ -32,7 +32,7 @@ const LABELS: [&str; 14] = [
     "container_name",
 ];
 
-/// What all records of a resource have.
+/// Returns the labels and fields shared by all records of a resource.
 fn resource(attributes: Document) -> RawRecord {
     let mut shared = RawRecord::default();
     flatten_into(attributes, &mut shared.fields);
@@ -43,7 +43,7 @@ fn resource(attributes: Document) -> RawRecord {
     shared
 }
 
-/// What all records of a scope have.
+/// Returns the fields shared by all records of a scope.
 fn scope(name: Option<Text>, version: Option<Text>, attributes: Document) -> RawRecord {
     let mut shared = RawRecord::default();
     shared.field("scope_name", name);
@@ -62,7 +62,7 @@ struct Log {
     body: Option<Any>,
     attributes: Document,
     flags: u64,
-    /// In hexadecimal digits.
+    /// Hex-encoded, like `span`.
     trace: Option<Text>,
     span: Option<Text>,
     event: Option<Text>,
@@ -92,7 +92,7 @@ impl Log {
         found.fields.reserve_exact(scope.fields.len() + resource.fields.len() + self.attributes.0.len() + 3);
         found.fields.extend(resource.fields.iter().chain(&scope.fields).cloned());
         flatten_into(self.attributes, &mut found.fields);
-        // These come last, so that no attribute takes their names.
+        // Add these last, so that they win name collisions with attributes.
         let attributes = found.fields.len();
         let number = |number: u64| (number > 0).then(|| number.to_string().into());
         let id = |id: Option<Text>| id.filter(|id| id.as_bytes().iter().any(|digit| *digit != b'0'));
@@ -101,7 +101,7 @@ impl Log {
         let level = |fields: &[(Text, Text)]| {
             level_of_fields(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())))
         };
-        // The severity also wins over an attribute that states a level.
+        // The severity also takes precedence over a level in the attributes.
         let (others, severity) = found.fields.split_at(attributes);
         let is_contested = !severity.is_empty() && (!found.in_text.is_empty() || level(others).is_some());
         found.level = is_contested.then(|| level(severity)).flatten();

@@ -1,12 +1,14 @@
-//! An `ExportLogsServiceRequest` in protobuf. It is read in place: generated types would allocate all of a body before any of it is counted.
+//! Decodes an `ExportLogsServiceRequest` in protobuf. It is parsed in place, because generated types would allocate the whole body before
+//! any limit is checked.
 //!
 //! ```text
-//! Request       1 resource_logs*
-//! ResourceLogs  1 resource {1 attributes*}   2 scope_logs*
-//! ScopeLogs     1 scope {1 name, 2 version, 3 attributes*}   2 log_records*
-//! LogRecord     1 time   11 observed time   2 severity number   3 severity text   5 body   6 attributes*   8 flags   9 trace   10 span   12 event
-//! KeyValue      1 key   2 value
-//! AnyValue      1 string   2 bool   3 int   4 double   5 array {1 values*}   6 kvlist {1 values*}   7 bytes
+//!   Request       1 resource_logs*
+//!   ResourceLogs  1 resource {1 attributes*}   2 scope_logs*
+//!   ScopeLogs     1 scope {1 name, 2 version, 3 attributes*}   2 log_records*
+//!   LogRecord     1 time   11 observed time   2 severity number   3 severity text   5 body   6 attributes*   8 flags
+//!                 9 trace   10 span   12 event
+//!   KeyValue      1 key   2 value
+//!   AnyValue      1 string   2 bool   3 int   4 double   5 array {1 values*}   6 kvlist {1 values*}   7 bytes
 //! ```
 
 use std::ops::Range;
@@ -28,7 +30,7 @@ use crate::record::Text;
 
 type Read<T> = Result<T, ProtocolError>;
 
-/// Bytes of the id of a trace; that of a span has half as many.
+/// The length of a trace ID. A span ID is half as long.
 const ID_BYTES_MAX: usize = 16;
 
 /// A message within the body.
@@ -51,7 +53,7 @@ impl<'b> Message<'b> {
         Ok(judge::text(self.body, bytes(value, &self.range)?))
     }
 
-    /// Takes each message in the field of this number.
+    /// Calls `take` for each message in the field numbered `wanted`.
     fn each(&self, wanted: u32, mut take: impl FnMut(Self) -> Read<()>) -> Read<()> {
         self.fields().try_for_each(|field| {
             let (number, value) = field?;
@@ -62,7 +64,7 @@ impl<'b> Message<'b> {
     fn id(&self, value: Value) -> Read<Text> {
         let id = &self.body[bytes(value, &self.range)?];
         if id.len() > 2 * ID_BYTES_MAX {
-            return Err(malformed(self.range.start, "the id of a trace or a span is too long"));
+            return Err(malformed(self.range.start, "a trace ID or span ID is too long"));
         }
         let digits = id.iter().flat_map(|byte| [byte >> 4, byte & 15]);
         Ok(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect::<String>().into())
@@ -148,7 +150,7 @@ impl<'b> Message<'b> {
     }
 }
 
-/// Resource and scope may come after their records, so each is looked for first.
+/// Reads each resource and scope in a separate first pass, because they may come after their records.
 pub(in crate::protocol) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Read<()> {
     Message { body, range: 0..body.len() }.each(1, |of_resource| {
         let mut attributes = Document::default();

@@ -1,10 +1,10 @@
-//! The headers of Cisco devices, which end at a message code such as `%SYS-5-CONFIG_I:`. Each part of a header is optional.
+//! Parses the syslog headers of Cisco devices, which end at a message code such as `%SYS-5-CONFIG_I:`. Every part of a header is optional.
 //!
 //! ```text
-//! 73: sw-a: 000069: *Dec 21 20:00:00.123 CET: %SYS-5-CONFIG_I: text                   IOS
-//! 73: sw-a RP/0/RSP0/CPU0:Dec 21 20:00:00.123 UTC: config[65]: %MGBL-SYS-5-CONFIG_I : text   IOS XR
-//! Dec 21 2026 20:00:00 fw-a : %ASA-6-302013: text                                    ASA
-//! sw-a: 2026 Dec 21 20:00:00 UTC: %ETHPORT-5-IF_UP: text                             NX-OS
+//!   73: sw-a: 000069: *Dec 21 20:00:00.123 CET: %SYS-5-CONFIG_I: text                          IOS
+//!   73: sw-a RP/0/RSP0/CPU0:Dec 21 20:00:00.123 UTC: config[65]: %MGBL-SYS-5-CONFIG_I : text   IOS XR
+//!   Dec 21 2026 20:00:00 fw-a : %ASA-6-302013: text                                            ASA
+//!   sw-a: 2026 Dec 21 20:00:00 UTC: %ETHPORT-5-IF_UP: text                                     NX-OS
 //! ```
 
 use super::is_number;
@@ -17,12 +17,12 @@ const HEADER_BYTES_MAX: usize = 192;
 pub(super) struct Header<'m> {
     pub(super) sequence: Option<&'m str>,
     pub(super) host: Option<&'m str>,
-    /// The card of an IOS XR router, and the process on it.
+    /// The card of an IOS XR router. `process` is the process on that card.
     pub(super) node: Option<&'m str>,
     pub(super) process: Option<&'m str>,
-    /// The timestamp, and how it is written.
+    /// The timestamp and its original text.
     pub(super) time: Option<(Time, &'m str)>,
-    /// What a device writes instead of a timestamp: `1w2d` or `00:04:11`.
+    /// The uptime that some devices write instead of a timestamp, such as `1w2d` or `00:04:11`.
     pub(super) uptime: Option<&'m str>,
 }
 
@@ -38,7 +38,7 @@ fn is_uptime(word: &str) -> bool {
         && word.bytes().all(|byte| byte.is_ascii_digit() || b":ywdh".contains(&byte))
 }
 
-/// Splits a message into its header and its text, which starts with the code. `None` if it does not come straight from such a device.
+/// Splits a message into its header and its text, which starts with the code. Returns `None` unless it comes directly from a Cisco device.
 pub(super) fn split<'m>(message: &'m str, moment: &Moment) -> Option<(Header<'m>, &'m str)> {
     let code = memchr::memchr(b'%', &message.as_bytes()[..message.len().min(HEADER_BYTES_MAX)])?;
     is_code(&message[code + 1..]).then_some(())?;
@@ -49,10 +49,10 @@ pub(super) fn split<'m>(message: &'m str, moment: &Moment) -> Option<(Header<'m>
         if rest.is_empty() {
             return Some((header, &message[code..]));
         }
-        // A dot says that NTP has lost its server, and a star that the clock was never set.
+        // A leading dot means that NTP synchronization was lost, and an asterisk that the clock was never set.
         let written = rest.trim_start_matches(['*', '.']);
         if let Some((time, length)) = moment.parse_start(written.as_bytes()) {
-            // With two timestamps, a relay has put its own header in front.
+            // A second timestamp means that a relay has prepended its own header.
             header.time.is_none().then_some(())?;
             let (whole, after) = rest.split_at(rest.len() - written.len() + length);
             header.time = Some((if rest.starts_with('*') { Time::Invalid } else { time }, whole));
@@ -64,7 +64,7 @@ pub(super) fn split<'m>(message: &'m str, moment: &Moment) -> Option<(Header<'m>
         let name = word.trim_end_matches(':');
         (rest, follows_time) = (&rest[word.len()..], false);
         let slot = match name {
-            // The operator chooses the name of the zone, so it can be any word.
+            // The time zone name is configurable, so it can be any word.
             _ if is_attached && word.ends_with(':') && !name.contains(['[', '-', '.']) && !is_number(name) => continue,
             _ if is_number(name) && header.time.is_none() => {
                 header.sequence = Some(name);
@@ -87,7 +87,7 @@ mod tests {
     const AT: i64 = 1_797_883_200_000_000_000;
 
     #[test]
-    fn each_family_of_devices_gives_its_host_and_time() {
+    fn host_and_time_are_parsed_for_each_device_family() {
         for (header, host, time) in [
             ("73: 000069: Dec 21 20:00:00 UTC: ", None, Some(Time::At(AT))),
             ("74: sw-a: 000070: .Dec 21 21:00:00 CET: ", Some("sw-a"), Some(Time::At(AT))),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ordinary_message_that_quotes_a_code_keeps_its_header() {
+    fn ordinary_message_that_quotes_a_code_is_not_parsed_as_cisco() {
         for message in ["Dec 21 20:00:00 web-1 app[7]: %SYS-5-CONFIG_I: x", "Dec 21 20:00:00 web-1 app: 5% done: x"] {
             assert_eq!(split(message, &Moment::utc(AT)), None, "{message}");
         }

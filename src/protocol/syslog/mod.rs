@@ -1,13 +1,14 @@
-//! Syslog: RFC 5424, RFC 3164 and what daemons and devices make of it, framed in both ways of RFC 6587.
+//! Syslog: RFC 5424, RFC 3164 and its vendor variants, with both framing methods of RFC 6587.
 //!
 //! ```text
-//! <165>1 2026-12-21T20:00:00.1Z web-1 app 900 ID7 [origin@1 ip="10.0.0.1"] text
-//! <38>Dec 21 20:00:00 web-1 sshd[900]: text          also with a year, in RFC 3339, and without time, host or tag
-//! <189>52: Dec 21 20:00:00.123 UTC: %SYS-5-CONFIG_I: text      see `cisco.rs`
+//!   <165>1 2026-12-21T20:00:00.1Z web-1 app 900 ID7 [origin@1 ip="10.0.0.1"] text
+//!   <38>Dec 21 20:00:00 web-1 sshd[900]: text          also with a year, in RFC 3339, or without time, host or tag
+//!   <189>52: Dec 21 20:00:00.123 UTC: %SYS-5-CONFIG_I: text      see `cisco.rs`
 //! ```
 //!
-//! The host becomes a label, the application the service. A sender hears of no refusal. So what is not understood stays in the text, and
-//! the field `syslog_error` says so. Without a length, a message goes on until a zero byte or a line that starts another message.
+//! The host becomes a label, and the application becomes the service. Senders cannot be notified of a rejection, so anything unparseable
+//! stays in the line and is noted in the `syslog_error` field. Without a length prefix, a message extends to a zero byte or to the next
+//! line that starts a message.
 
 mod cisco;
 
@@ -28,23 +29,24 @@ const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
     "audit", "alert", "clock", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
 ];
-/// The longest word of a header: RFC 5424 allows so much for a host.
+/// The maximum length of a header word, which is RFC 5424's limit for a host name.
 const WORD_BYTES_MAX: usize = 255;
-/// The ids of structured data that need no `@`, and the longest id (RFC 5424, sections 6 and 7).
+/// The structured data IDs that need no `@`. `ID_BYTES_MAX` is the maximum ID length (RFC 5424, sections 6 and 7).
 const REGISTERED_IDS: [&str; 3] = ["timeQuality", "origin", "meta"];
 const ID_BYTES_MAX: usize = 32;
-/// `Dec 21 20:00:00`
+/// The length of an RFC 3164 timestamp such as `Dec 21 20:00:00`.
 const OLD_TIME_BYTES: usize = 15;
 const DAY: i64 = 86_400 * 1_000_000_000;
 
-/// What follows the priority, such as `<14>`, that these bytes begin with.
+/// Strips a leading priority such as `<14>`. Returns `None` if there is none.
 pub(super) fn after_priority(bytes: &[u8]) -> Option<&[u8]> {
     let rest = bytes.strip_prefix(b"<")?;
     let digits = rest.iter().take(3).take_while(|byte| byte.is_ascii_digit()).count();
     rest[digits..].strip_prefix(b">").filter(|_| digits > 0)
 }
 
-/// Where the message is, if these bytes begin with its length. Other lines may begin with a number too, but no priority follows it.
+/// Returns the range of an octet-counted message. The length must be followed by a priority, because other lines may also start with a
+/// number.
 pub(super) fn counted(bytes: &[u8]) -> Option<Range<usize>> {
     let digits = bytes.iter().take(18).take_while(|byte| byte.is_ascii_digit()).count();
     after_priority(bytes[digits..].strip_prefix(b" ")?)?;
@@ -52,8 +54,8 @@ pub(super) fn counted(bytes: &[u8]) -> Option<Range<usize>> {
     Some(digits + 1..digits + 1 + length).filter(|message| message.end <= REQUEST_BYTES_MAX)
 }
 
-/// Whether a line starts a message, and does not continue the one before it. A number taken for a length would swallow the messages
-/// that follow, so here it counts only if a whole header follows.
+/// Returns true if a line starts a new message instead of continuing the previous one. A length prefix counts only if a full header
+/// follows, because a false one would swallow the following messages.
 pub(super) fn starts_message(line: &[u8]) -> bool {
     let is_header = |header: &[u8]| match header {
         [b'1', b' ', b'-' | b'1' | b'2', ..] | [b'2', _, _, _, b'-', ..] => true,
@@ -64,7 +66,7 @@ pub(super) fn starts_message(line: &[u8]) -> bool {
         || counted(line).and_then(|message| after_priority(&line[message.start..])).is_some_and(is_header)
 }
 
-/// A datagram as it would stand in a stream. One without a priority gets that of RFC 3164 for such a message.
+/// Converts a datagram to octet-counted framing. If it has no priority, adds RFC 3164's default.
 pub fn framed(datagram: &[u8]) -> Vec<u8> {
     let message = counted(datagram)
         .filter(|message| message.end == datagram.len())
@@ -77,13 +79,13 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A word of a header, and what follows its blank.
+/// Splits off a header word and the space after it.
 fn word(text: &str) -> Option<(&str, &str)> {
     let end = text.bytes().take(WORD_BYTES_MAX + 1).take_while(|byte| *byte != b' ').count();
     (1..=WORD_BYTES_MAX).contains(&end).then(|| (&text[..end], text.get(end + 1..).unwrap_or_default()))
 }
 
-/// `sshd[900]: text` as application, process and text.
+/// Splits `sshd[900]: text` into application, process ID and text.
 fn tag(text: &str) -> Option<(&str, Option<&str>, &str)> {
     let (word, rest) = word(text)?;
     let bare = word.strip_suffix(':');
@@ -95,7 +97,7 @@ fn tag(text: &str) -> Option<(&str, Option<&str>, &str)> {
     (is_name && name.bytes().any(|byte| byte.is_ascii_alphabetic())).then_some((name, process, rest))
 }
 
-/// A value up to its closing quote, and what follows that.
+/// Unescapes a value up to its closing quote. Also returns the remaining text.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let (mut value, mut rest) = (String::new(), text);
     loop {
@@ -104,18 +106,18 @@ fn quoted(text: &str) -> Option<(String, &str)> {
         if let Some(after) = at.strip_prefix('"') {
             return Some((value, after));
         }
-        // A backslash before any other letter is itself.
+        // A backslash before any other character is literal.
         let escapes = usize::from(at[1..].starts_with(['"', '\\', ']']));
         value.push_str(&at[escapes..=escapes]);
         rest = &at[escapes + 1..];
     }
 }
 
-/// One message while it is read.
+/// The parser state for one message.
 struct Message<'m, 'g> {
     whole: &'m Text,
     gather: &'m mut Gather<'g>,
-    /// Zones lie ahead by less than a day, so a local time up to then is still read.
+    /// A clock set one day ahead. Time zones are less than a day ahead of UTC, so any local time still parses.
     tomorrow: &'m Moment,
     host: Option<&'m str>,
     severity: Option<u8>,
@@ -135,7 +137,7 @@ impl<'m> Message<'m, '_> {
         self.found.field("syslog_error", Some(Text::from_static(what)));
     }
 
-    /// A time that is not understood, or of a clock that is ahead, stays as a field.
+    /// Sets the timestamp. If it is invalid or too far in the future, also keeps the original as a field.
     fn time(&mut self, time: Time, written: &str) {
         self.found.time = time;
         if time.nanos().is_none_or(|time| self.gather.is_ahead(time)) {
@@ -152,14 +154,14 @@ impl<'m> Message<'m, '_> {
         Some(rest)
     }
 
-    /// Reads a header of RFC 5424 and gives the text.
+    /// Parses an RFC 5424 header and returns the message text.
     fn modern(&mut self, text: &'m str) -> Option<&'m str> {
         let (mut words, mut rest) = ([""; 5], text.strip_prefix("1 ")?);
         for place in &mut words {
             (*place, rest) = word(rest)?;
         }
         let [written, host, application, process, id] = words;
-        // Without either, it is a text that begins with a 1.
+        // Without a date or `-` here, this is just text that starts with "1 ".
         let is_date = written.len() > 9 && written.get(..4).is_some_and(is_number);
         match written {
             "-" => {}
@@ -181,15 +183,15 @@ impl<'m> Message<'m, '_> {
         Some(rest.trim_start_matches('\u{feff}'))
     }
 
-    /// The parameters of all elements, and the text. A name that is taken gets the id of its element before it. An element without
-    /// parameters becomes a field with its id as the name.
+    /// Parses the structured data into fields, and returns them with the remaining text. A duplicate parameter name is prefixed with its
+    /// element ID. An element without parameters becomes a field named after its ID.
     fn structured(&self, text: &'m str) -> Option<(Pairs, &'m str)> {
         let (mut fields, mut rest) = (Pairs::new(), text.strip_prefix('-').unwrap_or(text));
         while let Some(element) = rest.strip_prefix('[') {
             let id;
             (id, rest) = element.split_at(element.find([' ', ']'])?);
             if rest.starts_with(']') {
-                // A lone `[INFO]` is the text of a sender that leaves the structured data out.
+                // A lone `[INFO]` is message text from a sender that omits the structured data.
                 let is_element =
                     id.contains('@') || REGISTERED_IDS.contains(&id) || !fields.is_empty() || rest.starts_with("][");
                 (is_element && (1..=ID_BYTES_MAX).contains(&id.len()) && fields.len() < METADATA_FIELDS_MAX - 8)
@@ -213,7 +215,7 @@ impl<'m> Message<'m, '_> {
         (text.len() - rest.len() <= METADATA_BYTES_MAX / 2).then_some((fields, after))
     }
 
-    /// The time that a text begins with, and its length.
+    /// Parses an RFC 3164-style timestamp at the start of `text`. Also returns its length.
     fn old_time(&self, text: &str) -> Option<(i64, usize)> {
         let moment = self.tomorrow;
         let longest = moment.read_start(text.as_bytes());
@@ -222,13 +224,13 @@ impl<'m> Message<'m, '_> {
             rest.starts_with(':')
                 || rest.starts_with(' ') && !time.rsplit(' ').next().unwrap_or(time).starts_with(char::is_alphabetic)
         };
-        // A host may be called like a zone or a half of the day, so a time ends with a word only before a colon.
+        // A host name may look like a time zone or AM/PM, so a trailing word belongs to the timestamp only if a colon follows.
         let exactly = |time: &str| moment.read_start(time.as_bytes()).filter(|(_, length)| *length == time.len());
         let usual = || exactly(text.get(..OLD_TIME_BYTES).filter(|_| text[OLD_TIME_BYTES..].starts_with(' '))?);
         longest.filter(is_closed).or_else(usual).or_else(|| exactly(word(text)?.0))
     }
 
-    /// Reads a time, with the sequence number and the host that devices write before it. Gives what follows.
+    /// Parses a timestamp and the sequence number and host that some devices put before it. Returns the remaining text.
     fn old_header(&mut self, text: &'m str) -> Option<&'m str> {
         let (mut rest, mut sequence, mut host) = (text, None, None);
         loop {
@@ -248,7 +250,7 @@ impl<'m> Message<'m, '_> {
         }
     }
 
-    /// Reads the header of a Cisco device and gives the text.
+    /// Parses a Cisco header and returns the message text.
     fn cisco(&mut self, text: &'m str) -> Option<&'m str> {
         let (header, text) = cisco::split(text, self.tomorrow)?;
         if let Some((time, written)) = header.time {
@@ -262,7 +264,7 @@ impl<'m> Message<'m, '_> {
         Some(text)
     }
 
-    /// Reads what there is of a header of RFC 3164 and gives the text.
+    /// Parses whatever parts of an RFC 3164 header are present and returns the message text.
     fn old(&mut self, text: &'m str) -> &'m str {
         let timed = self.old_header(text);
         let mut rest = timed.map_or(text, |rest| rest.trim_start_matches([':', ' ']));
@@ -274,7 +276,7 @@ impl<'m> Message<'m, '_> {
         {
             (self.host, rest) = (Some(host), after);
         }
-        // Without a time, `Error: text` is more likely text than a tag.
+        // Without a timestamp, `Error: text` is more likely text than a tag.
         let is_sure = |(name, process, _): &(&str, Option<&str>, &str)| {
             timed.is_some() || process.is_some() || name.starts_with(char::is_lowercase)
         };
@@ -306,7 +308,7 @@ fn found(whole: &Text, tomorrow: &Moment, gather: &mut Gather<'_>) -> RawRecord 
     RawRecord { level, text: within(whole.buffer(), text), ..message.found }
 }
 
-/// The last message may lack its end.
+/// Decodes a batch of messages. The last one may be unterminated.
 pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
     let (mut framer, mut rest) = (Framer::new(Framing::Syslog), &body[..]);
     let tomorrow = Moment { now: gather.moment().now.saturating_add(DAY), ..gather.moment().clone() };
@@ -315,7 +317,7 @@ pub(super) fn decode(body: &Bytes, gather: &mut Gather<'_>) -> Result<(), Protoc
         let message = &rest[count.as_ref().map_or(0, |message| message.start)..frame];
         let message = message.strip_suffix(b"\0").unwrap_or(message);
         let mut message = message.strip_suffix(b"\n").unwrap_or(message);
-        // Blank lines between two messages belong to neither.
+        // Strip blank lines between messages.
         while count.is_none()
             && let Some(shorter) = message.strip_suffix(b"\n").or_else(|| message.strip_suffix(b"\r"))
         {

@@ -1,4 +1,4 @@
-//! The protocols beside Loki's: what needs a fixed clock or a large body. `tests/golden/protocols` has their ordinary requests.
+//! Tests of non-Loki protocols that need a fixed clock or a large body. Ordinary requests are covered by `tests/golden/protocols`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::record::Record;
 
 const HOUR: i64 = 3_600_000_000_000;
 
-/// The labels and the only record of a body.
+/// Decodes a body with exactly one record. Returns its labels and the record.
 fn only(kind: BodyKind, body: impl Into<Vec<u8>>) -> (String, Record) {
     let intake = decode(kind, body).unwrap();
     assert_eq!((intake.accepted, intake.refusals.total()), (1, 0), "{}", intake.refusals);
@@ -25,7 +25,7 @@ fn has(record: &Record, name: &str, value: &str) -> bool {
 }
 
 #[test]
-fn an_old_syslog_time_is_of_the_last_twelve_months_whatever_its_host_is_called() {
+fn rfc3164_timestamp_is_within_the_last_year_for_any_host_name() {
     for host in ["web-1", "pm", "UTC", "10.0.0.1", "2001:db8::1", "CET-1"] {
         for (time, hours_ago) in [("Nov 18 23:00:00", 1), ("Nov  9 00:00:00", 240), ("Dec 19 00:00:00", 335 * 24)] {
             let (labels, record) = only(BodyKind::Syslog, format!("<38>{time} {host} sshd[9]: text"));
@@ -39,7 +39,7 @@ fn an_old_syslog_time_is_of_the_last_twelve_months_whatever_its_host_is_called()
 }
 
 #[test]
-fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() {
+fn syslog_timestamp_is_kept_if_only_the_local_clock_is_behind() {
     let read = |latest| {
         let (body, acceptance) =
             ("<14>1 2026-11-19T06:00:00Z - - - - - text".into(), Acceptance { now: NOW, latest, oldest: None });
@@ -50,7 +50,7 @@ fn a_node_whose_clock_is_behind_the_others_keeps_the_time_of_a_syslog_message() 
 }
 
 #[test]
-fn a_request_keeps_its_key_from_the_first_release_only_if_its_parts_are_the_same() {
+fn request_key_matches_the_first_release_only_if_decoding_is_unchanged() {
     let has_new_key = |kind, body: &str| decode(kind, body).unwrap().decisions != 0;
     let record = |members: &str| has_new_key(BodyKind::Json, &format!(r#"{{"ts":1,"msg":"x",{members}}}"#));
     assert!(!record(r#""app":"a","level":"warn","ids":[1]"#));
@@ -68,7 +68,7 @@ fn a_request_keeps_its_key_from_the_first_release_only_if_its_parts_are_the_same
 }
 
 #[test]
-fn documents_before_and_behind_an_odd_item_are_taken_once() {
+fn documents_around_a_non_object_item_are_accepted_once() {
     for body in [r#"[{"message":"a"}, 7, {"message":"b"}]"#, r#"{"message":"a"} 7 {"message":"b"}"#] {
         let intake = decode(BodyKind::Datadog, body).unwrap();
         assert_eq!((intake.accepted, intake.refusals.total()), (2, 1), "{body}");
@@ -78,9 +78,9 @@ fn documents_before_and_behind_an_odd_item_are_taken_once() {
     }
 }
 
-/// Input 651334 of the fuzz target `forward` overflowed the stack.
+/// Regression test for a stack overflow found by the `forward` fuzz target.
 #[test]
-fn fluent_records_that_nest_without_end_are_kept_as_text_also_in_their_keys() {
+fn deeply_nested_fluent_values_and_keys_are_stored_as_text() {
     for (open, close) in [(&b"\x81"[..], &b"\x01"[..]), (b"\x81\x01", b""), (b"\x81\x91", b"\x01")] {
         let body = [&b"\x93\xa1t\x00"[..], &open.repeat(100_000), b"\x01", &close.repeat(100_000)].concat();
         assert!(has(&only(BodyKind::Forward, body).1, "unreadable", "an entry must be a time and a map"));
@@ -88,13 +88,13 @@ fn fluent_records_that_nest_without_end_are_kept_as_text_also_in_their_keys() {
 }
 
 #[test]
-fn a_syslog_text_that_is_too_long_is_cut_and_says_so() {
+fn oversized_syslog_message_is_truncated_and_flagged() {
     let (_, record) = only(BodyKind::Syslog, format!("<38>x{}", "ü".repeat(LINE_BYTES_MAX)));
     assert!(record.line.len() == LINE_BYTES_MAX - 1 && has(&record, "syslog_error", "the text was cut"));
 }
 
 #[test]
-fn a_document_with_more_than_fields_can_hold_loses_nothing() {
+fn document_that_exceeds_the_field_limits_loses_no_data() {
     let many: String = (0..300).map(|at| format!("\"f{at}\":{at},")).collect();
     for members in [many.clone(), format!("\"stack\":\"{}\",", "x".repeat(100_000))] {
         let document = format!("{{{members}\"message\":\"text\",\"level\":\"warn\"}}");
@@ -106,7 +106,7 @@ fn a_document_with_more_than_fields_can_hold_loses_nothing() {
 }
 
 #[test]
-fn a_small_body_that_would_become_a_large_one_is_refused() {
+fn small_body_that_expands_too_much_is_rejected() {
     let attribute = format!(r#"{{"key":"k","value":{{"stringValue":"{}"}}}}"#, "x".repeat(60_000));
     let records = ["{}"; 3_000].join(",");
     let otlp = format!(
@@ -122,7 +122,7 @@ fn a_small_body_that_would_become_a_large_one_is_refused() {
 }
 
 #[test]
-fn chunks_of_gelf_wait_for_a_while_and_within_a_bound() {
+fn pending_gelf_chunks_are_limited_in_time_and_memory() {
     let (mut datagrams, from) = (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]));
     let mut take = |seconds, id: u64, number, data: &[u8]| {
         let chunk = [&b"\x1e\x0f"[..], &id.to_be_bytes(), &[number, 2], data].concat();
@@ -139,7 +139,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 2_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn arbitrary_bytes_are_refused_or_counted_rightly(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+    fn arbitrary_bytes_are_rejected_or_counted_correctly(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         use BodyKind::{Bulk, Datadog, Document, Forward, Gelf, Journal, OtlpJson, OtlpProtobuf, Splunk, SplunkRaw, Syslog};
         for kind in [OtlpProtobuf, OtlpJson, Bulk, Document, Splunk, SplunkRaw, Datadog, Gelf, Journal, Syslog, Forward] {
             if let Ok(intake) = decode(kind, bytes.clone()) {
