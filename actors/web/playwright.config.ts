@@ -1,10 +1,10 @@
 import { defineConfig } from "@playwright/test";
 import { existsSync } from "node:fs";
 
-const onPath = (name: string) => (process.env.PATH ?? "").split(":").map((folder) => `${folder}/${name}`);
+const onPath = (name: string) => (process.env.PATH ?? "").split(":").map((dir) => `${dir}/${name}`);
 const executablePath =
   process.env.CHROMIUM ?? ["chromium", "chromium-browser", "google-chrome"].flatMap(onPath).find(existsSync);
-if (!executablePath) throw new Error("No Chromium is on the PATH. Install it, or name it in CHROMIUM.");
+if (!executablePath) throw new Error("Chromium was not found on the PATH. Install it, or set CHROMIUM to its path.");
 
 export default defineConfig({
   testDir: "tests",
@@ -23,9 +23,9 @@ export default defineConfig({
     timezoneId: "Asia/Kolkata",
     permissions: ["clipboard-read", "clipboard-write"],
     screenshot: "only-on-failure",
-    // Secured nodes have an authority that the test has just made.
+    // Secured nodes use a CA that the test generates.
     ignoreHTTPSErrors: true,
-    // The browser finds no host but the loopback address.
+    // The browser can resolve only the loopback address.
     launchOptions: {
       executablePath,
       args: [

@@ -1,10 +1,10 @@
 import { defineConfig } from "vite";
 
 export default defineConfig({
-  // Relative addresses let a proxy serve the page below any path.
+  // Relative URLs let a proxy serve the page under any path.
   base: "./",
   build: {
-    // The content security policy allows no data: address.
+    // The content security policy does not allow data: URLs.
     assetsInlineLimit: 0,
     modulePreload: false,
     license: { fileName: "LICENSES.md" },

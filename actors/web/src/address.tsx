@@ -1,11 +1,11 @@
-// The address holds what is shown, so a link shares it and Back undoes one step.
+// The view state is kept in the URL, so that links can share it and Back undoes one step.
 
 import type { ComponentChildren } from "preact";
 import { Store } from "./store";
 
 type Key =
   "view" | "filter" | "only" | "node" | "actor" | "q" | "range" | "order" | "columns" | "line" | "tail" | "tenant";
-/** An empty value removes its key. */
+/** The URL's query parameters. An empty value removes its key. */
 export type Address = Partial<Record<Key, string>>;
 
 const read = (): Address => Object.fromEntries(new URLSearchParams(location.search));
@@ -13,7 +13,7 @@ const read = (): Address => Object.fromEntries(new URLSearchParams(location.sear
 export const address = new Store(read());
 addEventListener("popstate", () => address.set(read()));
 
-/** The address after a change. */
+/** Returns the current URL with `change` applied. */
 export function href(change: Address): string {
   const url = new URL(location.href);
   url.search = new URLSearchParams(
@@ -22,7 +22,7 @@ export function href(change: Address): string {
   return url.href;
 }
 
-/** Changes the address without a step in the history. */
+/** Changes the URL without adding a history entry. */
 export function replace(url: string): void {
   history.replaceState(null, "", url);
   address.set(read());
@@ -41,7 +41,7 @@ interface LinkProps {
   current?: boolean;
 }
 
-/** A real link, so that Ctrl+click opens a tab. */
+/** A real anchor element, so that Ctrl+click opens a new tab. */
 export function Link({ to, children, label, current, class: kind }: LinkProps) {
   const follow = (event: MouseEvent) => {
     if (event.ctrlKey || event.metaKey || event.shiftKey) return;

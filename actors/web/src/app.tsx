@@ -1,12 +1,12 @@
-// The frame: which view is shown, and the keys that work everywhere.
+// The application shell: view selection and global keyboard shortcuts.
 
 import { useEffect } from "preact/hooks";
 import { address, go, Link } from "./address";
 import { credentials } from "./api";
 import { Cluster } from "./cluster/cluster";
-import { Watched } from "./live/watched";
+import { LiveView } from "./live/view";
 import { Search } from "./search/search";
-import { may, session, signOut } from "./session";
+import { hasRole, session, signOut } from "./session";
 import { theme, zone } from "./settings";
 import { SignIn } from "./sign-in";
 import { useStore } from "./store";
@@ -17,42 +17,42 @@ import { useKeys } from "./ui/keys";
 import { Notices } from "./ui/notice";
 
 const VIEWS = [
-  { view: "trees", title: "Trees", role: "operate", draw: () => <Watched view={Trees} /> },
-  { view: "cluster", title: "Cluster", role: "operate", draw: () => <Watched view={Cluster} /> },
-  { view: "search", title: "Search", role: "read", draw: () => <Search /> },
+  { view: "trees", title: "Trees", role: "operate", render: () => <LiveView view={Trees} /> },
+  { view: "cluster", title: "Cluster", role: "operate", render: () => <LiveView view={Cluster} /> },
+  { view: "search", title: "Search", role: "read", render: () => <Search /> },
 ] as const;
 
 const KEYS = [
-  ["1 2 3", "trees, cluster, search"],
-  ["/", "go to the filter or the query"],
-  ["Arrows", "move in a tree, a grid, the lines or a chart"],
-  ["Right, Left", "open and close a row of the tree"],
-  ["Enter", "open what has the focus; run the query"],
-  ["Shift+Enter", "break the line of the query"],
-  ["Tab", "take a suggestion"],
-  ["[ ]", "move the time range by its span"],
-  ["c", "copy the line that has the focus"],
-  ["Space, End", "pause and resume the tail"],
-  ["Escape", "close the topmost thing"],
+  ["1 2 3", "switch to trees, cluster or search"],
+  ["/", "focus the filter or the query"],
+  ["Arrows", "move within a tree, grid, line list or chart"],
+  ["Right, Left", "expand or collapse a tree row"],
+  ["Enter", "open the focused item, or run the query"],
+  ["Shift+Enter", "insert a newline in the query"],
+  ["Tab", "accept a suggestion"],
+  ["[ ]", "shift the time range back or forward by its length"],
+  ["c", "copy the focused line"],
+  ["Space, End", "pause or resume the live tail"],
+  ["Escape", "close the topmost dialog or panel"],
 ];
 
 function showKeys(): void {
-  const rows = KEYS.map(([key, does]) => [
+  const rows = KEYS.map(([key, action]) => [
     <dt>
       <kbd>{key}</kbd>
     </dt>,
-    <dd>{does}</dd>,
+    <dd>{action}</dd>,
   ]);
-  show("Keys", () => <dl class="facts">{rows}</dl>);
+  show("Keyboard shortcuts", () => <dl class="facts">{rows}</dl>);
 }
 
 const to = (view: string) => ({ view, filter: "", only: "" });
 
 export function App() {
-  const { identity } = useStore(session);
+  const { principal } = useStore(session);
   const { view } = useStore(address);
   const [utc, dark] = [useStore(zone) === "utc", useStore(theme) === "dark"];
-  const views = VIEWS.filter(({ role }) => may(role));
+  const views = VIEWS.filter(({ role }) => hasRole(role));
   const shown = views.find((one) => one.view === view) ?? views[0];
   useEffect(() => void (document.title = shown ? `${shown.title} · Millpond` : "Millpond"), [shown]);
   useKeys({
@@ -75,14 +75,14 @@ export function App() {
           {utc ? "UTC" : `Local ${offset(Date.now())}`}
         </button>
         <button onClick={() => theme.set(dark ? "light" : "dark")}>{dark ? "Light" : "Dark"}</button>
-        <button onClick={showKeys}>Keys</button>
-        {identity && credentials.token && <button onClick={signOut}>Sign out {identity.name}</button>}
+        <button onClick={showKeys}>Shortcuts</button>
+        {principal && credentials.token && <button onClick={signOut}>Sign out {principal.name}</button>}
       </header>
       <main>
-        {identity === null && <SignIn />}
-        {identity &&
-          (shown?.draw() ?? (
-            <p class="empty">{identity.name} may only send records. This page needs the role read or operate.</p>
+        {principal === null && <SignIn />}
+        {principal &&
+          (shown?.render() ?? (
+            <p class="empty">{principal.name} can only send records. This page requires the read or operate role.</p>
           ))}
         <Notices />
       </main>

@@ -1,10 +1,10 @@
-// Numbers as people read them.
+// Formatting of numbers, sizes and durations.
 
 const GROUPED = new Intl.NumberFormat("en");
 
 export const number = (value: number): string => GROUPED.format(value);
 
-export const counted = (count: number, one: string, many = `${one}s`): string =>
+export const pluralize = (count: number, one: string, many = `${one}s`): string =>
   `${number(count)} ${count === 1 ? one : many}`;
 
 export function bytes(value: number): string {
@@ -13,7 +13,7 @@ export function bytes(value: number): string {
   return `${scaled.toFixed(power > 0 && scaled < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }
 
-/** A span in its largest unit alone, so that the text seldom changes. */
+/** Formats a duration using only its largest unit, so that the text rarely changes. */
 export function age(ms: number): string {
   const seconds = Math.max(Math.floor(ms / 1000), 0);
   if (seconds < 60) return `${seconds} s`;
@@ -23,5 +23,5 @@ export function age(ms: number): string {
 
 export const sum = (values: number[]): number => values.reduce((all, value) => all + value, 0);
 
-/** Puts shard-2 before shard-10. */
+/** Natural sort order: shard-2 comes before shard-10. */
 export const byName = new Intl.Collator("en", { numeric: true }).compare;

@@ -1,9 +1,9 @@
-// Starts the page.
+// The entry point of the page.
 
 import { render } from "preact";
 import "./page.css";
 import { App } from "./app";
-import { begin } from "./session";
+import { startSession } from "./session";
 
 render(<App />, document.body.appendChild(document.createElement("div")));
-void begin();
+void startSession();

@@ -1,14 +1,14 @@
-// Who uses the page. The token lives in the open tabs of this origin and ends with the last of them.
+// The signed-in session. The token is shared by the open tabs of this origin and is lost when the last one closes.
 //
-// It is no cookie: a browser would send that to every other port of the same host.
+// It is not a cookie, because browsers send cookies to every port of the same host.
 
 import { credentials, get, messageOf } from "./api";
-import { comeBack, type Login, type Provider, refresh } from "./oidc";
+import { completeSignIn, type Login, type Provider, refresh } from "./oidc";
 import { Store } from "./store";
 
 export type Role = "write" | "read" | "operate" | "admin";
 
-export interface Identity {
+export interface Principal {
   name: string;
   roles: Role[];
   tenants: string[];
@@ -16,10 +16,10 @@ export interface Identity {
 }
 
 interface Session {
-  /** Undefined until the node has answered; null where a sign-in is needed. */
-  identity?: Identity | null;
+  /** Undefined until the node has responded. Null if sign-in is required. */
+  principal?: Principal | null;
   providers: Provider[];
-  trouble?: string;
+  errorText?: string;
 }
 
 const LOGIN = "millpond.login";
@@ -28,70 +28,71 @@ let login: Login | null = null;
 
 export const session = new Store<Session>({ providers: [] });
 
-export const may = (role: Role): boolean =>
-  session.value.identity?.roles.some((has) => has === role || has === "admin") ?? false;
+export const hasRole = (role: Role): boolean =>
+  session.value.principal?.roles.some((has) => has === role || has === "admin") ?? false;
 
-function keep(next: Login | null): void {
+function storeLogin(next: Login | null): void {
   login = next;
   credentials.token = next?.token ?? "";
   sessionStorage.setItem(LOGIN, JSON.stringify(next));
 }
 
-function leave(trouble?: string): void {
-  keep(null);
-  session.set({ ...session.value, identity: null, trouble });
+function endSession(errorText?: string): void {
+  storeLogin(null);
+  session.set({ ...session.value, principal: null, errorText });
 }
 
-async function enter(next: Login | null): Promise<void> {
-  keep(next);
+async function authenticate(next: Login | null): Promise<void> {
+  storeLogin(next);
   try {
-    session.set({ providers: session.value.providers, identity: await get<Identity>("api/v1/whoami") });
+    session.set({ providers: session.value.providers, principal: await get<Principal>("api/v1/whoami") });
   } catch (error) {
-    leave(messageOf(error));
+    endSession(messageOf(error));
   }
 }
 
 export async function signIn(token: string): Promise<void> {
-  if (!/^[!-~]+$/.test(token)) return leave("This is no token. A token has no blanks and no special letters.");
-  await enter({ token });
+  if (!/^[!-~]+$/.test(token))
+    return endSession("Invalid token. A token contains only printable ASCII characters and no spaces.");
+  await authenticate({ token });
 }
 
 export function signOut(): void {
   tabs.postMessage("out");
-  leave();
+  endSession();
 }
 
-// An issuer may take a refresh token only once. So one request of one tab renews it, and the others are told.
+// A refresh token may be single-use. So only one request in one tab renews it, and then notifies the other tabs.
 credentials.renew = async (why) => {
-  const refused = login;
-  const proof = refused?.refresh;
+  const rejected = login;
+  const refreshGrant = rejected?.refresh;
   const renew = async () => {
-    if (login !== refused || !proof) return;
-    keep(await refresh(proof).catch(() => null));
-    if (login) tabs.postMessage({ login, replaces: refused.token });
+    if (login !== rejected || !refreshGrant) return;
+    storeLogin(await refresh(refreshGrant).catch(() => null));
+    if (login) tabs.postMessage({ login, replaces: rejected.token });
   };
-  if (proof) await navigator.locks.request(LOGIN, renew);
-  const renewed = login !== null && login !== refused;
-  if (!renewed) leave(why);
+  if (refreshGrant) await navigator.locks.request(LOGIN, renew);
+  const renewed = login !== null && login !== rejected;
+  if (!renewed) endSession(why);
   return renewed;
 };
 
 tabs.onmessage = ({ data }: MessageEvent<"who" | "out" | { login: Login; replaces?: string }>) => {
-  if (data === "out") leave();
-  else if (data === "who") login && session.value.identity && tabs.postMessage({ login });
-  else if (!login) void enter(data.login);
-  else if (login.token === data.replaces) keep(data.login);
+  if (data === "out") endSession();
+  else if (data === "who") login && session.value.principal && tabs.postMessage({ login });
+  else if (!login) void authenticate(data.login);
+  else if (login.token === data.replaces) storeLogin(data.login);
 };
 
-export async function begin(): Promise<void> {
+export async function startSession(): Promise<void> {
   try {
     const { needs_token, providers } = await get<{ needs_token: boolean; providers: Provider[] }>("api/v1/login");
     session.set({ providers });
-    const known: Login | null = (await comeBack()) ?? JSON.parse(sessionStorage.getItem(LOGIN) ?? "null");
-    if (known || !needs_token) return await enter(known);
-    leave();
+    const known: Login | null = (await completeSignIn()) ?? JSON.parse(sessionStorage.getItem(LOGIN) ?? "null");
+    if (known || !needs_token) return await authenticate(known);
+    endSession();
     tabs.postMessage("who");
   } catch (error) {
-    leave(messageOf(error));
+    endSession(messageOf(error));
   }
 }

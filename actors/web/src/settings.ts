@@ -1,9 +1,9 @@
-// What a person chooses once. The browser remembers it.
+// User preferences, kept in localStorage.
 
 import { Store } from "./store";
 
-function remembered<T extends string>(name: string, usual: T, other: T): Store<T> {
-  const store = new Store(localStorage.getItem(`millpond.${name}`) === other ? other : usual);
+function remembered<T extends string>(name: string, fallback: T, other: T): Store<T> {
+  const store = new Store(localStorage.getItem(`millpond.${name}`) === other ? other : fallback);
   store.listen(() => localStorage.setItem(`millpond.${name}`, store.value));
   return store;
 }
@@ -14,6 +14,6 @@ export const theme = matchMedia("(prefers-color-scheme: dark)").matches
   ? remembered("theme", "dark", "light")
   : remembered("theme", "light", "dark");
 
-const paint = () => (document.documentElement.dataset.theme = theme.value);
-theme.listen(paint);
-paint();
+const applyTheme = () => (document.documentElement.dataset.theme = theme.value);
+theme.listen(applyTheme);
+applyTheme();

@@ -1,26 +1,26 @@
-// The form for a token, and the way to an issuer.
+// The sign-in form: a token field and a button for each identity provider.
 
 import { useState } from "preact/hooks";
 import { messageOf } from "./api";
-import { leaveFor } from "./oidc";
+import { redirectToIssuer } from "./oidc";
 import { session, signIn } from "./session";
 import { useStore } from "./store";
-import { Trouble } from "./ui/notice";
+import { ErrorMessage } from "./ui/notice";
 
 export function SignIn() {
-  const { providers, trouble } = useStore(session);
+  const { providers, errorText } = useStore(session);
   const [token, setToken] = useState("");
   const submit = (event: Event) => {
     event.preventDefault();
     void signIn(token.trim());
   };
-  const failed = (error: unknown) => session.set({ ...session.value, trouble: messageOf(error) });
+  const failed = (error: unknown) => session.set({ ...session.value, errorText: messageOf(error) });
   return (
     <form class="sign-in" onSubmit={submit}>
       <h2>Sign in</h2>
       {providers.map((provider) => (
-        <button type="button" onClick={() => leaveFor(provider).catch(failed)}>
-          Sign in at {new URL(provider.issuer).host}
+        <button type="button" onClick={() => redirectToIssuer(provider).catch(failed)}>
+          Sign in with {new URL(provider.issuer).host}
         </button>
       ))}
       <label for="token">Token</label>
@@ -33,9 +33,9 @@ export function SignIn() {
         onInput={(event) => setToken(event.currentTarget.value)}
       />
       <button class="primary">Sign in</button>
-      <Trouble why={trouble} />
+      <ErrorMessage why={errorText} />
       <p class="faint">
-        An admin makes one with <code>millpond token create NAME --role read,operate</code>
+        An admin can create a token with <code>millpond token create NAME --role read,operate</code>
       </p>
     </form>
   );

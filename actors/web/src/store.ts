@@ -1,4 +1,4 @@
-// A value that components follow.
+// An observable value that components can subscribe to.
 
 import { useLayoutEffect, useState } from "preact/hooks";
 
@@ -7,7 +7,7 @@ export class Store<T> {
 
   constructor(public value: T) {}
 
-  /** Tells all listeners, also where the value is the same object. */
+  /** Notifies all listeners, even if the value is the same object. */
   set(value: T): void {
     this.value = value;
     this.listeners.forEach((listener) => listener());
@@ -20,7 +20,7 @@ export class Store<T> {
 }
 
 export function useStore<T>(store: Store<T>): T {
-  const [, draw] = useState({});
-  useLayoutEffect(() => store.listen(() => draw({})), [store]);
+  const [, rerender] = useState({});
+  useLayoutEffect(() => store.listen(() => rerender({})), [store]);
   return store.value;
 }

@@ -1,4 +1,4 @@
-// What the page and its node cost. Run it with a release build: MILLPOND=../../target/release/millpond npm run bench
+// Measures the resource usage of the page and its node. Use a release build: MILLPOND=../../target/release/millpond npm run bench
 
 import { type Browser, expect, type Page } from "@playwright/test";
 import { readdirSync, readFileSync } from "node:fs";
@@ -13,30 +13,30 @@ const WINDOW_MS = 6000;
 
 test.beforeAll(({ browser }) =>
   console.log(
-    `${cpus().length} cores of ${cpus()[0]?.model}, Chromium ${browser.version()} without a graphics card, ${MILLPOND}`,
+    `${cpus().length} cores of ${cpus()[0]?.model}, Chromium ${browser.version()} without a GPU, ${MILLPOND}`,
   ),
 );
 
 const spread = (values: number[]) =>
   `${median(values).toFixed(2)} (${Math.min(...values).toFixed(2)} to ${Math.max(...values).toFixed(2)})`;
 
-/** Seconds on a core, of the threads that a process has now. */
-const busy = (pid?: number) =>
+/** Returns the CPU seconds used by a process's current threads. */
+const cpuSeconds = (pid?: number) =>
   sum(
     readdirSync(`/proc/${pid}/task`).map((task) =>
       parseInt(readFileSync(`/proc/${pid}/task/${task}/schedstat`, "utf8")),
     ),
   ) / 1e9;
 
-/** Percent of a core over one window: of all processes of the browser, and of node 1. */
-async function shares(browser: Browser, nodes: Nodes): Promise<{ page: number; node: number }> {
+/** Returns the CPU usage over one window, in percent of a core, for all browser processes and for node 1. */
+async function cpuUsage(browser: Browser, nodes: Nodes): Promise<{ page: number; node: number }> {
   const session = await browser.newBrowserCDPSession();
-  const taken = async () => ({
+  const sample = async () => ({
     processes: (await session.send("SystemInfo.getProcessInfo")).processInfo,
-    node: busy(nodes.processes.get(1)?.pid),
+    node: cpuSeconds(nodes.processes.get(1)?.pid),
     at: Date.now(),
   });
-  const [before, after] = [await taken(), await sleep(WINDOW_MS).then(taken)];
+  const [before, after] = [await sample(), await sleep(WINDOW_MS).then(sample)];
   const page = sum(
     after.processes.map(({ id, cpuTime }) => cpuTime - (before.processes.find((one) => one.id === id)?.cpuTime ?? 0)),
   );
@@ -46,12 +46,12 @@ async function shares(browser: Browser, nodes: Nodes): Promise<{ page: number; n
   };
 }
 
-async function unfold(page: Page, view: string): Promise<void> {
+async function expand(page: Page, view: string): Promise<void> {
   if (view === "trees") await row(page, "shards").getByRole("rowheader").click();
-  else await page.getByRole("button", { name: /^Show \d+ whole/ }).click();
+  else await page.getByRole("button", { name: /^Show \d+ healthy/ }).click();
 }
 
-/** Sends one record to each of 400 streams every second, so that the numbers of most shards change. */
+/** Sends one record per second to each of 400 streams, so that the statistics of most shards change. */
 function load(nodes: Nodes): NodeJS.Timeout {
   return setInterval(() => {
     const body = JSON.stringify({
@@ -68,7 +68,7 @@ function load(nodes: Nodes): NodeJS.Timeout {
   }, 1000);
 }
 
-test("watching 5 nodes with 256 shards, all shards unfolded, 400 records a second", async ({
+test("watching 5 nodes with 256 shards, all shards expanded, 400 records per second", async ({
   page,
   browser,
   nodes,
@@ -78,8 +78,8 @@ test("watching 5 nodes with 256 shards, all shards unfolded, 400 records a secon
   let frames: number[] = [];
   page.on("websocket", (socket) => socket.on("framereceived", ({ payload }) => frames.push(payload.length)));
   await page.goto(`${nodes.url()}/?view=cluster`);
-  await expect(link(page, "257 whole")).toBeVisible();
-  await expect(page.getByText("in step")).toHaveCount(5);
+  await expect(link(page, "257 healthy")).toBeVisible();
+  await expect(page.getByText("in sync")).toHaveCount(5);
   const files = await page.evaluate(() =>
     performance.getEntries().map((entry) => (entry as PerformanceResourceTiming).transferSize ?? 0),
   );
@@ -89,25 +89,25 @@ test("watching 5 nodes with 256 shards, all shards unfolded, 400 records a secon
     for (let round = 0; round < ROUNDS; round++) {
       await page.goto("about:blank");
       await sleep(1000);
-      const without = await shares(browser, nodes);
+      const without = await cpuUsage(browser, nodes);
       await page.goto(`${nodes.url()}/?view=${view}`);
-      await unfold(page, view);
+      await expand(page, view);
       await sleep(3000);
       frames = [];
-      rounds.push({ without, ...(await shares(browser, nodes)), updates: (1000 * frames.length) / WINDOW_MS });
+      rounds.push({ without, ...(await cpuUsage(browser, nodes)), updates: (1000 * frames.length) / WINDOW_MS });
     }
-    console.log(`${view}: ${spread(rounds.map(({ updates }) => updates))} updates a second`);
+    console.log(`${view}: ${spread(rounds.map(({ updates }) => updates))} updates per second`);
     console.log(
       `  browser, % of a core: ${spread(rounds.map(({ page }) => page))}, with an empty page ${spread(rounds.map(({ without }) => without.page))}`,
     );
     console.log(
-      `  node, % of a core: ${spread(rounds.map(({ node, without }) => node - without.node))} more than unwatched ${spread(rounds.map(({ without }) => without.node))}`,
+      `  node, % of a core: ${spread(rounds.map(({ node, without }) => node - without.node))} above the baseline without the page, ${spread(rounds.map(({ without }) => without.node))}`,
     );
   }
   clearInterval(sending);
 });
 
-test("how soon a restart and a record are shown", async ({ page, nodes }) => {
+test("latency until a restart and a record are shown", async ({ page, nodes }) => {
   await nodes.form({ shards: 16, node: "fault_injection = true" });
   await page.goto(`${nodes.url()}/?filter=sealer`);
   await expect(cell(page, "shard-0/sealer", 3)).toContainText("running");
@@ -126,7 +126,7 @@ test("how soon a restart and a record are shown", async ({ page, nodes }) => {
   );
 });
 
-/** Milliseconds between frames while the list is scrolled by 1,800 pixels a second. */
+/** Scrolls the list at 1,800 pixels per second and summarizes the frame times in milliseconds. */
 const scroll = (page: Page, from: number) =>
   page.evaluate(async (from) => {
     const [list, times] = [document.querySelector(".scroll"), [] as number[]];
@@ -152,10 +152,10 @@ test("scrolling 100,000 lines", async ({ page, nodes }) => {
   );
   await page.goto(search(nodes, {}));
   await expect(page.getByText("500 lines shown")).toBeVisible();
-  console.log(`ms a frame with 500 lines: ${await scroll(page, 0)}`);
+  console.log(`ms per frame with 500 lines: ${await scroll(page, 0)}`);
   const took = await delay(page.locator("b[role=status]"), "100,000", () =>
     button(page, "Fetch up to 100,000").click().then(Date.now),
   );
   await sleep(2000);
-  console.log(`ms a frame with 100,000 lines, fetched in ${took} ms: ${await scroll(page, 0.5)}`);
+  console.log(`ms per frame with 100,000 lines, fetched in ${took} ms: ${await scroll(page, 0.5)}`);
 });

@@ -5,69 +5,72 @@ import type { ClusterReport } from "../src/live/wire";
 import { type Entry, now } from "./nodes";
 import { button, cell, expectAccessible, link, region, row, test } from "./page";
 
-async function confirm(page: Page, verb: string, promise: string | RegExp): Promise<void> {
-  await expect(page.getByRole("dialog")).toContainText(promise);
+async function confirm(page: Page, verb: string, description: string | RegExp): Promise<void> {
+  await expect(page.getByRole("dialog")).toContainText(description);
   await button(page.getByRole("dialog"), verb).click();
   await expect(page.getByRole("dialog")).toBeHidden();
 }
 
-test("a node is killed, and the view shows the new leaders and then all copies again", async ({ page, nodes }) => {
+test("the view shows new leaders after a node is killed, and all replicas after it restarts", async ({
+  page,
+  nodes,
+}) => {
   await nodes.form({ shards: 6 });
   await page.goto(`${nodes.url()}/?view=cluster`);
-  await expect(link(page, "7 whole")).toBeVisible();
+  await expect(link(page, "7 healthy")).toBeVisible();
   await expect(region(page, "node-3")).toContainText("leads 2");
   await nodes.kill(3);
   await expect(region(page, "node-3")).toContainText("last seen");
-  await expect(page.getByRole("gridcell", { name: /^away/ })).toHaveCount(7);
+  await expect(page.getByRole("gridcell", { name: /^offline/ })).toHaveCount(7);
   await expect(page.getByRole("gridcell", { name: /^leader/ })).toHaveCount(7);
   await expect(region(page, "node-3")).toContainText("leads 0");
-  await link(page, "7 short of copies").click();
-  await expect(page.getByText("Start the node that is away")).toBeVisible();
+  await link(page, "7 under-replicated").click();
+  await expect(page.getByText("Start the offline node")).toBeVisible();
   await expectAccessible(page);
   nodes.start(3);
-  await link(page, "7 whole").click();
+  await link(page, "7 healthy").click();
   await expect(page.getByRole("gridcell", { name: /^follower/ })).toHaveCount(14);
 });
 
-test("a node that lost its folder is replaced from the page", async ({ page, nodes }) => {
+test("a node that lost its data directory can be replaced from the page", async ({ page, nodes }) => {
   await nodes.form();
   await page.goto(`${nodes.url()}/?view=cluster`);
-  await expect(link(page, "5 whole")).toBeVisible();
+  await expect(link(page, "5 healthy")).toBeVisible();
   await nodes.kill(2);
   await button(region(page, "node-2"), "Replace…").click();
   await expect(button(page, "Replace")).toBeDisabled();
   await page.keyboard.press("Enter");
-  rmSync(`${nodes.folder}/data-2`, { recursive: true });
+  rmSync(`${nodes.dir}/data-2`, { recursive: true });
   nodes.start(2);
-  await expect(region(page, "node-2")).toContainText("waits to be replaced");
+  await expect(region(page, "node-2")).toContainText("is waiting to be replaced");
   await button(region(page, "node-2"), "Replace…").click();
-  await confirm(page, "Replace", /4 replicas .* will be copied anew/);
-  await expect(link(page, "5 whole")).toBeVisible();
+  await confirm(page, "Replace", /4 replicas .* will be rebuilt/);
+  await expect(link(page, "5 healthy")).toBeVisible();
   await button(region(page, "node-1"), "Drain…").click();
   await expect(page.getByRole("dialog")).toContainText(/4 replicas .* will stay/);
 });
 
-test("a drain and a rebalance say what they will do, and then do it", async ({ page, nodes }) => {
+test("drain and rebalance describe their effect and run after confirmation", async ({ page, nodes }) => {
   await nodes.form({ nodes: 4, cluster: "rebalance = false" });
   await page.goto(`${nodes.url()}/?view=cluster`);
   const fourth = region(page, "node-4");
-  await expect(link(page, "5 whole")).toBeVisible();
+  await expect(link(page, "5 healthy")).toBeVisible();
   await button(fourth, "Drain…").click();
   await confirm(page, "Drain", /3 replicas .* will move to node-/);
   await expect(fourth).toContainText("0 replicas");
   await button(fourth, "Undrain…").click();
-  await confirm(page, "Undrain", "may hold");
-  // Shards are planned once the node has its vote in the metadata group back.
+  await confirm(page, "Undrain", "can hold replicas");
+  // Shard moves are planned only after the node is a voter in the metadata group again.
   await expect(async () => {
     await page.keyboard.press("Escape");
     await button(page, "Rebalance…").click();
     await expect(page.getByRole("dialog")).toContainText(/shard-\d from node-\d to node-4/, { timeout: 2000 });
   }).toPass();
-  await confirm(page, "Rebalance", "These moves will begin");
+  await confirm(page, "Rebalance", "These moves will start");
   await expect(fourth).toContainText(/[1-3] replica/);
 });
 
-test("a move tells its stage, bytes and rate", async ({ page, nodes }) => {
+test("a move shows its stage, size and rate", async ({ page, nodes }) => {
   await nodes.form({ nodes: 4, shards: 1, cluster: "rebalance = false", node: '[limits]\nhead_age_max = "1s"' });
   for (let request = 0; request < 16; request++) {
     await nodes.push(
@@ -83,7 +86,7 @@ test("a move tells its stage, bytes and rate", async ({ page, nodes }) => {
     .click();
   let moved = false;
   const seen: ClusterReport["moves"] = [];
-  // A copy is slowed down while records are stored, so there is time to see it.
+  // Concurrent writes throttle the transfer, which leaves time to observe it.
   const watching = (async () => {
     while (!moved) {
       await nodes.push({ app: "noise" }, [[now(), "more"]]);

@@ -1,4 +1,4 @@
-// Real nodes on free ports of the loopback address.
+// Runs real nodes on free loopback ports.
 
 import { expect } from "@playwright/test";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
@@ -13,7 +13,7 @@ export const MILLPOND = resolve(process.env.MILLPOND ?? "../../target/debug/mill
 
 let lastPort = 12_000 + Math.floor(Math.random() * 18_000);
 
-/** Below the ports that the system gives to clients, so a node finds its port free after a restart. */
+/** Returns a free port below the ephemeral range, so that it is still free when a node restarts. */
 export async function freePort(): Promise<number> {
   const port = ++lastPort;
   const server = createServer().listen(port, "127.0.0.1");
@@ -25,10 +25,10 @@ export async function freePort(): Promise<number> {
   return isFree ? port : freePort();
 }
 
-export interface Plan {
+export interface ClusterOptions {
   nodes?: number;
   shards?: number;
-  /** Further lines of the cluster file and of each node file. */
+  /** Extra TOML for the cluster file and for each node file. */
   cluster?: string;
   node?: string;
   secure?: boolean;
@@ -39,11 +39,11 @@ export type Entry = [at: bigint, line: string, metadata?: Record<string, string>
 export const now = (): bigint => BigInt(Date.now()) * 1_000_000n;
 
 export class Nodes {
-  readonly folder = mkdtempSync(`${tmpdir()}/millpond-web-`);
+  readonly dir = mkdtempSync(`${tmpdir()}/millpond-web-`);
   readonly processes = new Map<number, ChildProcess>();
   private readonly urls: string[] = [];
 
-  async form({ nodes = 3, shards = 4, cluster = "", node = "", secure = false }: Plan = {}): Promise<void> {
+  async form({ nodes = 3, shards = 4, cluster = "", node = "", secure = false }: ClusterOptions = {}): Promise<void> {
     const ids = Array.from({ length: nodes }, (_, at) => at + 1);
     let text = `name = "web"\nshards = ${shards}\n${cluster}\n`;
     for (const id of ids) {
@@ -52,11 +52,11 @@ export class Nodes {
       text += `[[nodes]]\nid = ${id}\nname = "node-${id}"\npeer = "127.0.0.1:${await freePort()}"\nhttp = "${http}"\n`;
       const tls = `authentication = true\ntls = { certificate = "tls/node-${id}.pem", key = "tls/node-${id}.key", authority = "tls/authority.pem" }`;
       writeFileSync(
-        `${this.folder}/node-${id}.toml`,
+        `${this.dir}/node-${id}.toml`,
         `cluster = "cluster.toml"\nid = ${id}\ndata = "data-${id}"\n${secure ? tls : ""}\n${node}\n`,
       );
     }
-    writeFileSync(`${this.folder}/cluster.toml`, text);
+    writeFileSync(`${this.dir}/cluster.toml`, text);
     if (secure) await this.run("certs", "create", "--cluster", "cluster.toml");
     ids.forEach((id) => this.start(id));
     for (const id of ids)
@@ -70,10 +70,10 @@ export class Nodes {
   }
 
   start(id: number): void {
-    const log = openSync(`${this.folder}/node-${id}.log`, "a");
+    const log = openSync(`${this.dir}/node-${id}.log`, "a");
     this.processes.set(
       id,
-      spawn(MILLPOND, ["serve", "--config", `node-${id}.toml`], { cwd: this.folder, stdio: ["ignore", log, log] }),
+      spawn(MILLPOND, ["serve", "--config", `node-${id}.toml`], { cwd: this.dir, stdio: ["ignore", log, log] }),
     );
   }
 
@@ -82,15 +82,15 @@ export class Nodes {
     if (process?.kill("SIGKILL")) await once(process, "exit");
   }
 
-  /** Runs a command as an admin and gives what it printed. */
-  async run(...words: string[]): Promise<string> {
-    const shown = {
+  /** Runs a CLI command as an admin and returns its output. */
+  async run(...args: string[]): Promise<string> {
+    const credentials = {
       MILLPOND_AUTHORITY: "tls/authority.pem",
       MILLPOND_CERTIFICATE: "tls/admin.pem",
       MILLPOND_KEY: "tls/admin.key",
     };
-    const env = { MILLPOND_URL: this.url(), ...(this.url().startsWith("https") && shown) };
-    return (await promisify(execFile)(MILLPOND, words, { cwd: this.folder, env })).stdout.trim();
+    const env = { MILLPOND_URL: this.url(), ...(this.url().startsWith("https") && credentials) };
+    return (await promisify(execFile)(MILLPOND, args, { cwd: this.dir, env })).stdout.trim();
   }
 
   async push(stream: Record<string, string>, entries: Entry[], id = 1): Promise<void> {
@@ -98,12 +98,12 @@ export class Nodes {
       streams: [{ stream, values: entries.map(([at, ...rest]) => [String(at), ...rest]) }],
     });
     await expect(async () => {
-      const answer = await fetch(`${this.url(id)}/loki/api/v1/push`, {
+      const response = await fetch(`${this.url(id)}/loki/api/v1/push`, {
         method: "POST",
         body,
         headers: { "content-type": "application/json" },
       });
-      expect([answer.status, await answer.text()]).toEqual([204, ""]);
+      expect([response.status, await response.text()]).toEqual([204, ""]);
     }).toPass({ timeout: 60_000 });
   }
 
@@ -111,10 +111,8 @@ export class Nodes {
     for (const id of this.processes.keys()) {
       await this.kill(id);
       if (failed)
-        console.log(
-          `the log of node ${id} ends:\n${readFileSync(`${this.folder}/node-${id}.log`, "utf8").slice(-600)}`,
-        );
+        console.log(`end of the log of node ${id}:\n${readFileSync(`${this.dir}/node-${id}.log`, "utf8").slice(-600)}`);
     }
-    rmSync(this.folder, { recursive: true });
+    rmSync(this.dir, { recursive: true });
   }
 }

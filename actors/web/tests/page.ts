@@ -1,4 +1,4 @@
-// What all tests of the page share. Each fails on an exception in the page and on a breach of its content security policy.
+// Shared fixtures and helpers. Every test fails on an uncaught exception or a content security policy violation.
 
 import { test as base, expect, type Locator, type Page } from "@playwright/test";
 import axe from "axe-core";
@@ -37,7 +37,7 @@ export const clipboard = (page: Page): Promise<string> => page.evaluate(() => na
 export const search = (nodes: Nodes, address: Record<string, string>): string =>
   `${nodes.url()}/?${new URLSearchParams({ view: "search", ...address })}`;
 
-/** Runs all rules of axe, light and dark. */
+/** Runs all axe accessibility rules in the light and dark themes. */
 export async function expectAccessible(page: Page): Promise<void> {
   await page.evaluate(axe.source);
   for (const theme of ["dark", "light"]) {
@@ -50,18 +50,18 @@ export async function expectAccessible(page: Page): Promise<void> {
   }
 }
 
-/** Milliseconds from the moment that `cause` gives until the frame in which an element holds a text. */
+/** Returns the milliseconds from the time that `cause` returns until the first frame in which the element contains `text`. */
 export async function delay(element: Locator, text: string, cause: () => Promise<number>): Promise<number> {
   const watch = await element.evaluateHandle((element, text) => {
-    const look = (seen: (at: number) => void) =>
-      requestAnimationFrame(() => (element.textContent?.includes(text) ? seen(Date.now()) : look(seen)));
-    return { seen: new Promise<number>(look) };
+    const poll = (seen: (at: number) => void) =>
+      requestAnimationFrame(() => (element.textContent?.includes(text) ? seen(Date.now()) : poll(seen)));
+    return { seen: new Promise<number>(poll) };
   }, text);
   const began = await cause();
   return (await watch.evaluate(({ seen }) => seen)) - began;
 }
 
-/** Crashes an actor for the first time by its button, and says how long its row took to show it. */
+/** Crashes an actor for the first time with its button, and returns how long its row took to show the restart. */
 export async function crash(page: Page, actor: string, node: number): Promise<number> {
   await cell(page, actor, node).click();
   await button(page, "Crash…").click();

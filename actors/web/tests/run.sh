@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the sources of the page, holds the committed files to a fresh build, and runs the tests in Chromium against real nodes.
-# Needs Node 20.19 or later with npm, and Chromium.
+# Lints the sources, checks that the committed dist/ matches a fresh build, and runs the tests in Chromium against real nodes.
+# Requires Node 20.19 or later with npm, and Chromium.
 # Usage: actors/web/tests/run.sh [MILLPOND]
 set -euo pipefail
 if [[ $# -gt 0 ]]; then MILLPOND=$(realpath "$1") && export MILLPOND; fi
@@ -12,7 +12,7 @@ built=$(mktemp -d)
 trap 'rm -rf "$built"' EXIT
 npm run --silent build -- --outDir "$built" --emptyOutDir
 if ! diff --recursive --brief dist "$built"; then
-    echo "actors/web/dist is not what the sources give: run \`npm run build\` in actors/web and commit it"
+    echo "actors/web/dist is out of date: run \`npm run build\` in actors/web and commit it"
     exit 1
 fi
 npm run --silent test

@@ -1,12 +1,12 @@
 import { expect } from "@playwright/test";
-import { writeRange } from "../src/search/range";
+import { formatRange } from "../src/search/range";
 import { SECOND } from "../src/time";
 import { type Entry, Nodes, now } from "./nodes";
 import { button, clipboard, delay, expectAccessible, lines, link, query, region, search, test } from "./page";
 
 const MINUTE = 60n * SECOND;
 const start = (now() / MINUTE - 50n) * MINUTE;
-const range = writeRange({ start, end: start + 40n * MINUTE });
+const range = formatRange({ start, end: start + 40n * MINUTE });
 let nodes: Nodes;
 
 test.beforeAll(async () => {
@@ -26,7 +26,7 @@ test.beforeAll(async () => {
 });
 test.afterAll(() => nodes.end());
 
-test("a search is typed with completion, narrowed in the histogram, filtered by a click and shared by its URL", async ({
+test("a search can be completed, zoomed in the histogram, filtered by a click and shared by URL", async ({
   page,
   browser,
 }) => {
@@ -50,7 +50,7 @@ test("a search is typed with completion, narrowed in the histogram, filtered by 
   await expect(lines(page)).toHaveCount(10);
   await expect(page.locator("figcaption")).toContainText("10 lines");
   await lines(page).first().click();
-  await link(page, 'Only user_first_name A"nn').click();
+  await link(page, 'Filter for user_first_name A"nn').click();
   await expect(query(page)).toHaveValue('{service_name="checkout"} | json | user_first_name="A\\"nn"');
   const found = [19, 17, 15, 13, 11].map((order) => new RegExp(`"order ${order}"`));
   await expect(lines(page)).toHaveText(found);
@@ -74,7 +74,7 @@ test("a search is typed with completion, narrowed in the histogram, filtered by 
   await expect(lines(page)).toHaveCount(10);
 });
 
-test("a search needs no mouse", async ({ page }) => {
+test("search works with only the keyboard", async ({ page }) => {
   await page.goto(search(nodes, { range, q: "order", order: "oldest" }));
   await expect(page.getByText("Searched as text")).toContainText('{service_name=~".+"} |= "order"');
   await page.getByRole("group", { name: "Histogram" }).focus();
@@ -91,19 +91,19 @@ test("a search needs no mouse", async ({ page }) => {
   await expect(query(page)).toHaveValue("order");
 });
 
-test("an error is marked at its place, and an empty answer says why", async ({ page }) => {
+test("a syntax error is marked at its position, and an empty result is explained", async ({ page }) => {
   await page.goto(search(nodes, { q: '{a="b"}\n|= "😀😀😀" oops "x"' }));
   await expect(page.getByRole("alert")).toContainText("line 2");
   await expect(page.locator("mark")).toHaveText("oops");
   await query(page).fill('{service_name="checkout"} |= "refund"');
   await page.keyboard.press("Enter");
-  await expect(page.getByText("Nothing was found")).toContainText("none passed the filters");
+  await expect(page.getByText("Nothing was found")).toContainText("none matched the filters");
   await page.getByLabel("Time range").fill("yesterday");
   await page.keyboard.press("Enter");
-  await expect(page.getByRole("alert")).toContainText("is no time range");
+  await expect(page.getByRole("alert")).toContainText("is not a valid time range");
 });
 
-test("a metric query is a chart, and explain is drawn for each shard", async ({ page }) => {
+test("a metric query is shown as a chart, and explain lists each shard", async ({ page }) => {
   await page.goto(
     search(nodes, { range, q: 'sum by (detected_level) (count_over_time({service_name="checkout"}[8m]))' }),
   );
@@ -115,7 +115,7 @@ test("a metric query is a chart, and explain is drawn for each shard", async ({ 
   await expectAccessible(page);
 });
 
-test("a line of HTML, scripts and control characters is shown as it is", async ({ page }) => {
+test("HTML, scripts and control characters in a line are shown as text", async ({ page }) => {
   const markup = '<img src=x onerror="alert(1)"><script>alert(2)</script>&amp; javascript:alert(3)';
   const text = `${markup}\0\x07\r\x1b[2J\u202egnp.exe\n\tat main`;
   const at = now();
@@ -127,15 +127,11 @@ test("a line of HTML, scripts and control characters is shown as it is", async (
   await page.goto(search(nodes, { q: '{kind="odd"}' }));
   const first = lines(page).first();
   expect(await first.textContent()).toBe(text);
-  expect(await first.locator(".sign").evaluateAll((signs) => signs.map((sign) => sign.dataset.sign))).toEqual([
-    "\\x00",
-    "\\x07",
-    "\\x0D",
-    "\\x1B",
-    "U+202E",
-  ]);
+  expect(await first.locator(".control-char").evaluateAll((spans) => spans.map((span) => span.dataset.escape))).toEqual(
+    ["\\x00", "\\x07", "\\x0D", "\\x1B", "U+202E"],
+  );
   await first.dragTo(first, { sourcePosition: { x: 5, y: 8 }, targetPosition: { x: 200, y: 8 } });
-  await expect(page.locator(".opened"), "selecting text is no click").toHaveCount(0);
+  await expect(page.locator(".opened"), "selecting text does not open the line").toHaveCount(0);
   await page.locator(".line time").first().click();
   await expect(button(page, markup).first()).toBeVisible();
   await expect(page.locator("main img, main script")).toHaveCount(0);
@@ -147,7 +143,7 @@ test("a line of HTML, scripts and control characters is shown as it is", async (
   expect(await lines(page).last().textContent()).toHaveLength(200_000);
 });
 
-test("pages that end among lines of the same nanosecond lose and double none", async ({ page }) => {
+test("paging through lines with equal timestamps neither loses nor duplicates any", async ({ page }) => {
   const at = now();
   const entries = Array.from({ length: 6000 }, (_, line): Entry => [
     at + BigInt(Math.floor(line / 700)),
@@ -157,14 +153,16 @@ test("pages that end among lines of the same nanosecond lose and double none", a
   for (const order of ["oldest", "newest"]) {
     await page.goto(search(nodes, { q: '{service_name="burst"}', order }));
     await button(page, "Fetch up to 100,000").click();
-    await expect(page.locator(".scroll > .empty")).toHaveText("These are all lines.");
+    await expect(page.locator(".scroll > .empty")).toHaveText("End of results.");
     const sent = entries.map(([, line]) => line);
     expect((await lines(page).allTextContents()).join()).toBe((order === "oldest" ? sent : sent.reverse()).join());
     await expect(page.locator("figcaption")).toContainText("6,000 lines");
   }
 });
 
-test("a tail shows a record within 500 ms of its acknowledgement, pauses, and outlives a restart", async ({ page }) => {
+test("a tail shows a record within 500 ms of its acknowledgement, can be paused, and survives a node restart", async ({
+  page,
+}) => {
   const send = (...texts: string[]) =>
     nodes
       .push(
@@ -178,7 +176,7 @@ test("a tail shows a record within 500 ms of its acknowledgement, pauses, and ou
   const took = [];
   for (let record = 0; record < 5; record++)
     took.push(await delay(region(page, "Lines"), `record ${record}`, () => send(`record ${record}`)));
-  // The best of them, since a busy machine may delay any. The benchmark shows all.
+  // Use the fastest, because a busy host can delay any of them. The benchmark reports the full spread.
   expect(Math.min(...took)).toBeLessThan(500);
   await page.keyboard.press("Space");
   await send(...Array.from({ length: 200 }, (_, at) => `later ${at}`));

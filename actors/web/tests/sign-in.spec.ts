@@ -12,7 +12,11 @@ async function signIn(page: Page, token: string): Promise<void> {
 
 const views = (page: Page) => page.getByRole("navigation").getByRole("link");
 
-test("a token shows what its role allows, in every tab, until it is revoked", async ({ page, context, nodes }) => {
+test("a token gives access to the views of its role, in every tab, until it is revoked", async ({
+  page,
+  context,
+  nodes,
+}) => {
   await nodes.form({ secure: true });
   const reader = await nodes.run("token", "create", "reader", "--role", "read", "--select", '{service_name="ours"}');
   const operator = await nodes.run("token", "create", "operator", "--role", "operate");
@@ -21,12 +25,12 @@ test("a token shows what its role allows, in every tab, until it is revoked", as
     ["ours", "other"],
     ["theirs", "acme"],
   ] as const) {
-    writeFileSync(`${nodes.folder}/${name}.log`, `${name} of ${tenant}\n`);
+    writeFileSync(`${nodes.dir}/${name}.log`, `${name} of ${tenant}\n`);
     await nodes.run("send", `${name}.log`, "--tenant", tenant);
   }
   await page.goto(search(nodes, { tenant: "acme" }));
   await signIn(page, "mpt_wrong");
-  await expect(page.getByRole("alert")).toContainText("this token is not known");
+  await expect(page.getByRole("alert")).toContainText("unknown token");
   await expectAccessible(page);
   await signIn(page, reader);
   await expect(views(page)).toHaveText(["Search"]);
@@ -49,10 +53,10 @@ test("a token shows what its role allows, in every tab, until it is revoked", as
   );
 });
 
-test("a person signs in at an OpenID provider and comes back to where the link led", async ({ page, nodes }) => {
+test("signing in with an OpenID provider returns to the original URL", async ({ page, nodes }) => {
   const [port, client_secret] = [await freePort(), "a secret: with+signs%"];
   const issuer = `http://127.0.0.1:${port}`;
-  writeFileSync(`${nodes.folder}/secret`, `${client_secret}\n`);
+  writeFileSync(`${nodes.dir}/secret`, `${client_secret}\n`);
   const grants = '[{ claim = "sub", value = "ann", roles = ["operate"] }]';
   await nodes.form({
     nodes: 1,
@@ -83,18 +87,18 @@ test("a person signs in at an OpenID provider and comes back to where the link l
     });
   }).listen(port, "127.0.0.1");
   try {
-    // The provider began after the node.
+    // The provider started after the node, so wait for the node to discover it.
     await expect
       .poll(async () => (await page.request.get(`${nodes.url()}/api/v1/login`)).text())
       .toContain(`${issuer}/auth`);
     await page.goto(`${nodes.url()}/?code=planted&state=planted`);
-    await expect(page.getByRole("alert")).toContainText("not begun in this tab");
+    await expect(page.getByRole("alert")).toContainText("not started in this tab");
     await page.goto(`${nodes.url()}/?view=cluster`);
-    await button(page, `Sign in at 127.0.0.1:${port}`).click();
+    await button(page, `Sign in with 127.0.0.1:${port}`).click();
     await expect(cell(page, "shard-0", 1)).toContainText("leader");
     expect(page.url()).toBe(`${nodes.url()}/?view=cluster`);
 
-    // A token that the node no longer takes is renewed, also with a refresh token that has changed.
+    // A rejected token is renewed. The second round checks that the rotated refresh token is used.
     for (let round = 0; round < 2; round++) {
       await page.evaluate(
         () =>

@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { MILLPOND } from "./nodes";
 import { button, cell, crash, expectAccessible, link, median, region, row, test } from "./page";
 
-test("an actor is crashed by its button, and its row shows restart and reason within a second", async ({
+test("the crash button restarts an actor, and its row shows the restart and reason within a second", async ({
   page,
   nodes,
 }) => {
@@ -17,14 +17,14 @@ test("an actor is crashed by its button, and its row shows restart and reason wi
   expect(median(took)).toBeLessThan(1000);
   await expectAccessible(page);
 
-  // Somebody who looked away finds it too, through any node.
+  // The restart is also visible to someone who opens the page later, on any node.
   await page.goto(nodes.url(3));
   await expect(cell(page, "shard-1/sealer", 2)).toContainText("1 restart · crashed on purpose");
   await expect(row(page, "shard-2")).toHaveCount(0);
   await expect(region(page, "History").getByText(/back after \d+ ms/)).toHaveCount(3);
   await cell(page, "log-writer", 2).click();
   await button(page, "Crash…").click();
-  await expect(page.getByRole("dialog")).toContainText("This ends the process of node-2.");
+  await expect(page.getByRole("dialog")).toContainText("This terminates the process of node-2.");
   await expect(button(page, "Cancel")).toBeFocused();
   await expectAccessible(page);
   await page.keyboard.press("Escape");
@@ -33,7 +33,7 @@ test("an actor is crashed by its button, and its row shows restart and reason wi
   await expect(page.getByRole("rowheader")).toHaveText([/^node/, /^shards/, /^shard-1/, /^sealer/]);
 });
 
-test("the tree is walked by keys, and has no crash button where the node does not allow it", async ({
+test("the tree supports keyboard navigation, and has no crash button without fault injection", async ({
   page,
   nodes,
   request,
@@ -53,7 +53,7 @@ test("the tree is walked by keys, and has no crash button where the node does no
   await expect(page.getByRole("rowheader")).toHaveText([/^node/, /^shards/, /^shard-2/, /^replica/]);
 });
 
-test("a silent node stays in sight, and the page says when its own node is away", async ({ page, nodes }) => {
+test("an unresponsive node stays visible, and the page reports losing its own node", async ({ page, nodes }) => {
   await nodes.form();
   await page.goto(nodes.url());
   await expect(cell(page, "placer", 3)).toHaveText(/^running/);
@@ -65,11 +65,15 @@ test("a silent node stays in sight, and the page says when its own node is away"
   await nodes.kill(1);
   await expect(link(page.getByRole("alert"), "node-2")).toBeVisible();
   nodes.start(1);
-  await expect(region(page, "History")).toContainText("node 1 runs as a new process");
+  await expect(region(page, "History")).toContainText("node 1 restarted");
   await expect(page.getByRole("alert")).toHaveCount(0);
 });
 
-test("the first screen is small, comes from the binary alone, and fits a phone", async ({ page, nodes, request }) => {
+test("the first screen is small, is served entirely by the binary, and fits a phone", async ({
+  page,
+  nodes,
+  request,
+}) => {
   await nodes.form({ shards: 16 });
   await page.setViewportSize({ width: 375, height: 700 });
   const policy = (await page.goto(nodes.url()))?.headers()["content-security-policy"];
@@ -94,8 +98,8 @@ test("the first screen is small, comes from the binary alone, and fits a phone",
     ...[1, 2, 3].map((node) => ({ node, actors: { placer: { state: "running" } } })),
   ]);
   for (const [key, text] of [
-    ["2", "17 whole"],
-    ["3", "holds no records"],
+    ["2", "17 healthy"],
+    ["3", "has no records"],
     ["1", "History"],
   ] as const) {
     await page.keyboard.press(key);
@@ -105,22 +109,25 @@ test("the first screen is small, comes from the binary alone, and fits a phone",
   }
 });
 
-test("the demo prints an address that opens on the trees, with its kill in the history", async ({ page, nodes }) => {
+test("the demo prints a URL that opens the trees view, with the killed node in the history", async ({
+  page,
+  nodes,
+}) => {
   writeFileSync(
-    `${nodes.folder}/app.log`,
+    `${nodes.dir}/app.log`,
     Array.from({ length: 2000 }, (_, at) => `request ${at} ${"was answered ".repeat(30)}\n`).join(""),
   );
   const demo = spawn(MILLPOND, ["demo", "--keep", "--seconds", "4", "--input", "app.log"], {
-    cwd: nodes.folder,
+    cwd: nodes.dir,
     stdio: ["ignore", "pipe", "inherit"],
   });
-  let said = "";
-  demo.stdout.on("data", (piece) => (said += piece));
+  let output = "";
+  demo.stdout.on("data", (chunk) => (output += chunk));
   try {
-    await expect.poll(() => said, { timeout: 240_000 }).toContain("Ctrl-C ends it");
-    await page.goto(/watch the trees .* at (\S+)/.exec(said)?.[1] ?? "");
+    await expect.poll(() => output, { timeout: 240_000 }).toContain("press Ctrl-C to stop it");
+    await page.goto(/view the supervision trees .* at (\S+)/.exec(output)?.[1] ?? "");
     await expect(region(page, "History")).toContainText(
-      `node ${/killed node (\d)/.exec(said)?.[1]} is no longer connected`,
+      `node ${/killed node (\d)/.exec(output)?.[1]} is no longer connected`,
     );
     await cell(page, "placer", 1).click();
     await expect(button(page, "Crash…")).toBeVisible();

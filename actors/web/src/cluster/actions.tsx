@@ -1,23 +1,23 @@
-// Changes of the cluster. Each says what it will do, and does it only when that is confirmed.
+// Dialogs for cluster changes. Each describes its effect and runs only after confirmation.
 
 import { useState } from "preact/hooks";
 import { get, post } from "../api";
-import { bytes, counted, sum } from "../format";
+import { bytes, pluralize, sum } from "../format";
 import type { Model, Node } from "../live/model";
-import type { Wish } from "../live/wire";
-import { useAnswer } from "../ui/answer";
+import type { ProposedMove } from "../live/wire";
+import { useRequest } from "../ui/request";
 import { Confirm, show } from "../ui/dialog";
-import { Trouble } from "../ui/notice";
+import { ErrorMessage } from "../ui/notice";
 import { route } from "./moves";
-import { heldBy, type Shard, shards } from "./shards";
+import { shardsOnNode, type Shard, shards } from "./shards";
 
-const asking = (path: string, body: object, done: string) => () => post(`api/v1/${path}`, body).then(() => done);
+const postAction = (path: string, body: object, done: string) => () => post(`api/v1/${path}`, body).then(() => done);
 
-const amount = (some: Shard[]) =>
-  `${counted(some.length, "replica")} with ${bytes(sum(some.map((shard) => shard.bytes)))}`;
+const describeReplicas = (some: Shard[]) =>
+  `${pluralize(some.length, "replica")} with ${bytes(sum(some.map((shard) => shard.bytes)))}`;
 
-/** The nodes that could take a replica of a shard. */
-const takers = (model: Model, { placement }: Shard): Node[] =>
+/** Returns the nodes that could host a new replica of the shard. */
+const candidateNodes = (model: Model, { placement }: Shard): Node[] =>
   model.nodes.filter(
     ({ id, member, status }) =>
       member?.state === "active" &&
@@ -26,74 +26,87 @@ const takers = (model: Model, { placement }: Shard): Node[] =>
       !placement.nodes.includes(id),
   );
 
-export function askDrain(model: Model, node: Node): void {
-  const held = heldBy(shards(model), node);
+export function confirmDrain(model: Model, node: Node): void {
+  const held = shardsOnNode(shards(model), node);
   const { going = [], staying = [] } = Object.groupBy(held, (shard) =>
-    takers(model, shard).length ? "going" : "staying",
+    candidateNodes(model, shard).length ? "going" : "staying",
   );
-  const targets = new Set(going.flatMap((shard) => takers(model, shard).map(({ name }) => name)));
+  const targets = new Set(going.flatMap((shard) => candidateNodes(model, shard).map(({ name }) => name)));
   show(`Drain ${node.name}?`, () => (
     <>
       <p>
-        It hands on the lead of {counted(held.filter(({ leader }) => leader === node).length, "shard")} and is given no
-        new replicas.
+        The node will transfer the leadership of{" "}
+        {pluralize(held.filter(({ leader }) => leader === node).length, "shard")} and receive no new replicas.
       </p>
       {going.length > 0 && (
         <p>
-          {amount(going)} will move to {[...targets].join(", ")}. Each is removed here once its copy is whole.
+          {describeReplicas(going)} will move to {[...targets].join(", ")}. Each is removed from this node once its
+          transfer is complete.
         </p>
       )}
       {staying.length > 0 && (
         <p class="warn">
-          {amount(staying)} will stay, since no other node can take them. Bring one in with{" "}
+          {describeReplicas(staying)} will stay, because no other node can host them. Add a node with{" "}
           <code>millpond node add</code>.
         </p>
       )}
-      <Confirm verb="Drain" act={asking(`nodes/${node.id}/drain`, {}, `${node.name} drains`)} />
+      <Confirm verb="Drain" act={postAction(`nodes/${node.id}/drain`, {}, `${node.name} is draining`)} />
     </>
   ));
 }
 
-export function askUndrain(node: Node): void {
+export function confirmUndrain(node: Node): void {
   show(`Undrain ${node.name}?`, () => (
     <>
-      <p>It may hold and lead shards again. A rebalance gives it its share.</p>
-      <Confirm verb="Undrain" act={asking(`nodes/${node.id}/undrain`, {}, `${node.name} is active`)} />
+      <p>The node can hold replicas and lead shards again. Rebalancing will move its share back to it.</p>
+      <Confirm verb="Undrain" act={postAction(`nodes/${node.id}/undrain`, {}, `${node.name} is active`)} />
     </>
   ));
 }
 
-export function askReplace(model: Model, node: Node): void {
-  const [store, held] = [node.member?.new_store, heldBy(shards(model), node)];
-  const unled = held.filter(({ leader }) => !leader).length;
-  show(`Replace the data folder of ${node.name}?`, () => (
+export function confirmReplace(model: Model, node: Node): void {
+  const [store, held] = [node.member?.new_store, shardsOnNode(shards(model), node)];
+  const leaderless = held.filter(({ leader }) => !leader).length;
+  show(`Replace the data directory of ${node.name}?`, () => (
     <>
-      <p>Its old folder is given up for good. {amount(held)} will be copied anew from the other nodes.</p>
-      {unled > 0 && <p class="bad">{unled} of them have no leader to copy from. Bring the other nodes back first.</p>}
+      <p>
+        The old data directory is permanently abandoned. {describeReplicas(held)} will be rebuilt from the other nodes.
+      </p>
+      {leaderless > 0 && (
+        <p class="bad">{leaderless} of them have no leader to copy from. Restart the other nodes first.</p>
+      )}
       {store ? (
         <p>
-          The new folder is <code>{store}</code>.
+          The ID of the new data directory is <code>{store}</code>.
         </p>
       ) : (
-        <p class="warn">Start {node.name} with an empty data folder first.</p>
+        <p class="warn">Start {node.name} with an empty data directory first.</p>
       )}
       <Confirm
         verb="Replace"
-        act={store ? asking(`nodes/${node.id}/replace`, { store }, `${node.name} has its new folder`) : undefined}
+        act={
+          store
+            ? postAction(`nodes/${node.id}/replace`, { store }, `${node.name} rejoined with its new data directory`)
+            : undefined
+        }
       />
     </>
   ));
 }
 
-export function askMove(model: Model, name: string, from?: Node): void {
+export function confirmMove(model: Model, name: string, from?: Node): void {
   const shard = shards(model).find((one) => one.name === name);
   if (!shard || !from) return;
-  const targets = shard.move ? [] : takers(model, shard);
+  const targets = shard.move ? [] : candidateNodes(model, shard);
   show(`Move ${name} from ${from.name}?`, () => {
     const [to, setTo] = useState(targets[0]);
     const act =
       to &&
-      asking(`shards/${name.replace("shard-", "")}/move`, { from: from.id, to: to.id }, `${name} moves to ${to.name}`);
+      postAction(
+        `shards/${name.replace("shard-", "")}/move`,
+        { from: from.id, to: to.id },
+        `Moving ${name} to ${to.name}`,
+      );
     return (
       <>
         {to ? (
@@ -108,14 +121,14 @@ export function askMove(model: Model, name: string, from?: Node): void {
             </label>
             <p>
               {bytes(shard.bytes)} will be copied to {to.name}. Then the replica on {from.name}{" "}
-              {shard.leader === from && "hands on the lead and "}is removed.
+              {shard.leader === from && "transfers leadership and "}is removed.
             </p>
           </>
         ) : (
           <p class="warn">
             {shard.move
-              ? "It is being moved already."
-              : "No other node can take it. Bring one in with millpond node add."}
+              ? "This shard is already being moved."
+              : "No other node can host this replica. Add a node with millpond node add."}
           </p>
         )}
         <Confirm verb="Move" act={act} />
@@ -126,25 +139,25 @@ export function askMove(model: Model, name: string, from?: Node): void {
 
 async function rebalance(): Promise<string> {
   const { begun, refused } = await post<{ begun: number; refused: string[] }>("api/v1/rebalance");
-  if (refused.length) throw new Error(`${counted(begun, "move")} began. Refused: ${refused.join("; ")}`);
-  return `${counted(begun, "move")} began`;
+  if (refused.length) throw new Error(`${pluralize(begun, "move")} started. Rejected: ${refused.join("; ")}`);
+  return `${pluralize(begun, "move")} started`;
 }
 
-export function askRebalance(model: Model): void {
+export function confirmRebalance(model: Model): void {
   show("Rebalance?", () => {
-    const { value: wishes, trouble } = useAnswer(() => get<Wish[]>("api/v1/rebalance"), []);
+    const { value: proposals, errorText } = useRequest(() => get<ProposedMove[]>("api/v1/rebalance"), []);
     return (
       <>
-        <Trouble why={trouble} />
-        {wishes && (
-          <p>{wishes.length ? "These moves will begin. A further round may find more." : "No move is due now."}</p>
+        <ErrorMessage why={errorText} />
+        {proposals && (
+          <p>{proposals.length ? "These moves will start. Another round may find more." : "No moves are needed."}</p>
         )}
         <ul>
-          {wishes?.map((wish) => (
-            <li>{route(model, wish)}</li>
+          {proposals?.map((proposal) => (
+            <li>{route(model, proposal)}</li>
           ))}
         </ul>
-        <Confirm verb="Rebalance" act={wishes?.length ? rebalance : undefined} />
+        <Confirm verb="Rebalance" act={proposals?.length ? rebalance : undefined} />
       </>
     );
   });

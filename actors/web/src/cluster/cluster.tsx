@@ -1,36 +1,35 @@
-// Shards by nodes, with the nodes and the moves above them.
+// The cluster view: node cards, a grid of shards by node, and the moves in progress.
 
 import { useState } from "preact/hooks";
 import { address } from "../address";
-import { counted } from "../format";
 import type { Model } from "../live/model";
-import { NodeColumns } from "../live/watched";
+import { NodeColumns } from "../live/view";
 import { Count, Filter } from "../ui/filter";
-import { moveInGrid, selects } from "../ui/keys";
+import { moveInGrid, endsTextSelection } from "../ui/keys";
 import { pure, sameData } from "../ui/pure";
-import { askMove, askRebalance } from "./actions";
+import { confirmMove, confirmRebalance } from "./actions";
 import { Moves } from "./moves";
 import { Nodes } from "./nodes";
 import { type Cell, cell, HEALTH, type Health, shards } from "./shards";
 
-/** More whole shards than this are folded into their count. */
-const WHOLE_SHOWN_MAX = 33;
+/** With more shards than this, the healthy ones are collapsed into a count. */
+const HEALTHY_SHOWN_MAX = 33;
 
 const ADVICE: Record<Health, { tone: string; next?: string }> = {
-  "without leader": {
+  leaderless: {
     tone: "bad",
-    next: "An election takes about 2 s. If it takes longer, most replicas are away: start their nodes with millpond serve.",
+    next: "An election takes about 2 s. If it takes longer, a majority of replicas is offline: start their nodes with millpond serve.",
   },
-  "short of copies": {
+  "under-replicated": {
     tone: "bad",
-    next: "Start the node that is away. After rehome_after its replicas are copied to other nodes; millpond node add brings one in.",
+    next: "Start the offline node. After rehome_after, its replicas are rebuilt on other nodes; add one with millpond node add if needed.",
   },
-  moving: { tone: "warn", next: "Moves end by themselves. millpond node list shows them too." },
+  moving: { tone: "warn", next: "Moves finish automatically. millpond node list also shows them." },
   lagging: {
     tone: "warn",
-    next: "A replica catches up by itself. If it stays behind, ask its node with millpond status.",
+    next: "Replicas catch up automatically. If one stays behind, check its node with millpond status.",
   },
-  whole: { tone: "" },
+  healthy: { tone: "" },
 };
 
 interface RowProps {
@@ -46,14 +45,14 @@ const ShardRow = pure(
       <div role="rowheader" tabIndex={-1}>
         {name} <span class={ADVICE[health].tone || "faint"}>{health}</span>
       </div>
-      {cells.map(({ standing, note }, column) => (
+      {cells.map(({ status, note }, column) => (
         <div
           role="gridcell"
           tabIndex={-1}
-          class={standing}
-          onClick={(event) => standing && !selects(event) && choose(name, column)}
+          class={status}
+          onClick={(event) => status && !endsTextSelection(event) && choose(name, column)}
         >
-          {standing} <span>{note}</span>
+          {status} <span>{note}</span>
         </div>
       ))}
     </div>
@@ -63,41 +62,43 @@ const ShardRow = pure(
 
 export function Cluster({ model }: { model: Model }) {
   const { filter = "", only } = address.value;
-  const [unfolded, setUnfolded] = useState(false);
+  const [expanded, setExpanded] = useState(false);
   if (!model.cluster?.cluster)
-    return <p class="empty">This node belongs to no cluster yet. millpond status says what it waits for.</p>;
+    return (
+      <p class="empty">This node has not joined a cluster yet. Run millpond status to see what it is waiting for.</p>
+    );
   const all = shards(model);
-  const having = (health: Health) => all.filter((shard) => shard.health.includes(health));
+  const withHealth = (health: Health) => all.filter((shard) => shard.health.includes(health));
   const chosen = HEALTH.find((health) => health === only);
-  const worst = chosen ?? all[0]?.health[0] ?? "whole";
-  const folds = !unfolded && !chosen && !filter && all.length > WHOLE_SHOWN_MAX;
-  const shown = (chosen ? having(chosen) : all).filter(
-    ({ name, health }) => name.includes(filter.trim()) && !(folds && health[0] === "whole"),
+  const worst = chosen ?? all[0]?.health[0] ?? "healthy";
+  const collapsed = !expanded && !chosen && !filter && all.length > HEALTHY_SHOWN_MAX;
+  const shown = (chosen ? withHealth(chosen) : all).filter(
+    ({ name, health }) => name.includes(filter.trim()) && !(collapsed && health[0] === "healthy"),
   );
-  const choose = (name: string, column: number) => askMove(model, name, model.nodes[column]);
+  const choose = (name: string, column: number) => confirmMove(model, name, model.nodes[column]);
   return (
     <>
       <div class="bar">
         <Filter label="Filter shards" />
         {HEALTH.map((health) => (
-          <Count only={health} count={having(health).length} tone={ADVICE[health].tone} />
+          <Count only={health} count={withHealth(health).length} tone={ADVICE[health].tone} />
         ))}
         <span class="faint grow">
-          cluster {model.name}, {counted(model.cluster.copies, "copy", "copies")}, seen from{" "}
+          cluster {model.name}, replication factor {model.cluster.copies}, as seen by{" "}
           {model.nameOf(model.cluster.seen_from)}
         </span>
-        <button onClick={() => askRebalance(model)}>Rebalance…</button>
+        <button onClick={() => confirmRebalance(model)}>Rebalance…</button>
       </div>
       <Nodes model={model} shards={all} />
       <p class="bar faint">
-        {ADVICE[worst].next ?? "Choose a replica to move it."}
-        {folds && <button onClick={() => setUnfolded(true)}>Show {having("whole").length} whole</button>}
+        {ADVICE[worst].next ?? "Select a replica to move it."}
+        {collapsed && <button onClick={() => setExpanded(true)}>Show {withHealth("healthy").length} healthy</button>}
       </p>
       <div class="split">
         <div
           role="grid"
           class="grid"
-          aria-label="Shards by nodes"
+          aria-label="Shards by node"
           tabIndex={0}
           style={{ "--nodes": model.nodes.length }}
           onKeyDown={moveInGrid}
@@ -107,7 +108,7 @@ export function Cluster({ model }: { model: Model }) {
             <ShardRow
               key={shard.name}
               name={shard.name}
-              health={shard.health[0] ?? "whole"}
+              health={shard.health[0] ?? "healthy"}
               cells={model.nodes.map((node) => cell(shard, node))}
               choose={choose}
             />

@@ -1,14 +1,14 @@
-// Each node: its link, what it holds, its disk, heads and clock.
+// A card for each node, with its connection state, replicas, disk usage and clock skew.
 
-import { bytes, counted, sum } from "../format";
+import { bytes, pluralize, sum } from "../format";
 import type { Model, Node } from "../live/model";
-import { askDrain, askReplace, askUndrain } from "./actions";
-import { heldBy, type Shard } from "./shards";
+import { confirmDrain, confirmReplace, confirmUndrain } from "./actions";
+import { shardsOnNode, type Shard } from "./shards";
 
-/** A clock that is off by less is called right. */
+/** Clock skew below this is shown as in sync. */
 const CLOCK_SLACK_MS = 1000;
 
-function Numbers({ node }: { node: Node }) {
+function NodeStats({ node }: { node: Node }) {
   if (!node.status) return null;
   const { free_bytes, total_bytes, mark } = node.status.disk;
   const replicas = [...node.replicas.values()];
@@ -27,43 +27,43 @@ function Numbers({ node }: { node: Node }) {
       </dd>
       <dt>clock</dt>
       <dd class={isOff ? "warn" : ""}>
-        {isOff ? `${Math.abs(ahead) / 1000} s ${ahead > 0 ? "ahead" : "behind"}` : "in step"}
+        {isOff ? `${Math.abs(ahead) / 1000} s ${ahead > 0 ? "ahead" : "behind"}` : "in sync"}
       </dd>
     </dl>
   );
 }
 
 function Card({ model, node, held }: { model: Model; node: Node; held: Shard[] }) {
-  const { member, silent } = node;
-  const drains = member?.state === "draining";
+  const { member, unresponsive } = node;
+  const isDraining = member?.state === "draining";
   const about = [
-    counted(held.length, "replica"),
+    pluralize(held.length, "replica"),
     `leads ${held.filter(({ leader }) => leader === node).length}`,
     member?.zone && `zone ${member.zone}`,
     node.status?.version,
   ];
   return (
-    <section aria-label={node.name} class={silent && "silent"}>
+    <section aria-label={node.name} class={unresponsive && "unresponsive"}>
       <div class="title">
         <h2>{node.name}</h2>
-        <span class={`grow ${silent ? "bad" : "faint"}`}>
-          {silent ? node.lastSeen : "live"}
-          {drains && ", draining"}
+        <span class={`grow ${unresponsive ? "bad" : "faint"}`}>
+          {unresponsive ? node.lastSeen : "live"}
+          {isDraining && ", draining"}
         </span>
-        {silent && <button onClick={() => askReplace(model, node)}>Replace…</button>}
-        <button onClick={() => (drains ? askUndrain(node) : askDrain(model, node))}>
-          {drains ? "Undrain…" : "Drain…"}
+        {unresponsive && <button onClick={() => confirmReplace(model, node)}>Replace…</button>}
+        <button onClick={() => (isDraining ? confirmUndrain(node) : confirmDrain(model, node))}>
+          {isDraining ? "Undrain…" : "Drain…"}
         </button>
       </div>
       <p>{about.filter(Boolean).join(" · ")}</p>
-      {silent ? (
+      {unresponsive ? (
         <p>
           {member?.new_store
-            ? "It is back with an empty data folder, and waits to be replaced."
-            : (member?.reason ?? silent)}
+            ? "This node restarted with an empty data directory and is waiting to be replaced."
+            : (member?.reason ?? unresponsive)}
         </p>
       ) : (
-        <Numbers node={node} />
+        <NodeStats node={node} />
       )}
     </section>
   );
@@ -72,7 +72,7 @@ function Card({ model, node, held }: { model: Model; node: Node; held: Shard[] }
 export const Nodes = ({ model, shards }: { model: Model; shards: Shard[] }) => (
   <div class="nodes">
     {model.nodes.map((node) => (
-      <Card key={node.id} model={model} node={node} held={heldBy(shards, node)} />
+      <Card key={node.id} model={model} node={node} held={shardsOnNode(shards, node)} />
     ))}
   </div>
 );

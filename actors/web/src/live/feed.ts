@@ -1,16 +1,16 @@
-// The socket of /api/v1/live. It is open while the tab is in sight, and is opened again when it breaks.
+// The WebSocket to /api/v1/live. It is open while the tab is visible and reconnects if it fails.
 
 import { connect, get, messageOf } from "../api";
 import type { Store } from "../store";
 import type { Model } from "./model";
 import type { Update } from "./wire";
 
-/** Numbers are drawn so often: nobody reads them faster. News is drawn sooner. */
-const NUMBERS_MS = 1000;
-const NEWS_MS = 30;
+/** The render interval for routine updates. Significant changes are rendered after `URGENT_RENDER_MS`. */
+const RENDER_MS = 1000;
+const URGENT_RENDER_MS = 30;
 const RETRY_MS = 1000;
-/** A node sends twice a second. A socket does not notice a cut cable for minutes. */
-const SILENCE_MS = 5000;
+/** Timeout for a dead connection. A node sends twice a second, and TCP can take minutes to notice a failure. */
+const IDLE_TIMEOUT_MS = 5000;
 
 async function decode(data: string | ArrayBuffer): Promise<Update> {
   if (typeof data === "string") return JSON.parse(data);
@@ -19,13 +19,13 @@ async function decode(data: string | ArrayBuffer): Promise<Update> {
 
 export class Feed {
   private socket?: WebSocket;
-  private heard = 0;
-  private drawing = 0;
-  private readonly ticks = setInterval(() => this.tick(), NUMBERS_MS);
+  private lastMessageAt = 0;
+  private renderTimer = 0;
+  private readonly ticks = setInterval(() => this.tick(), RENDER_MS);
   private readonly tick = (): void => {
     if (document.hidden) return this.close();
-    const quiet = Date.now() - this.heard;
-    if (this.socket && quiet > SILENCE_MS) this.lost("The node has fallen silent.");
+    const quiet = Date.now() - this.lastMessageAt;
+    if (this.socket && quiet > IDLE_TIMEOUT_MS) this.disconnected("The node has stopped sending updates.");
     else if (!this.socket && quiet >= RETRY_MS) this.open();
     this.store.set(this.store.value);
   };
@@ -43,19 +43,19 @@ export class Feed {
 
   private open(): void {
     const socket = connect("api/v1/live", { gzip: "true" });
-    [this.socket, this.heard] = [socket, Date.now()];
-    // Inflating takes a while, and updates must keep their order.
+    [this.socket, this.lastMessageAt] = [socket, Date.now()];
+    // Decompression is asynchronous, so queue the updates to preserve their order.
     let queue = Promise.resolve();
     socket.onmessage = ({ data }) => {
-      this.heard = Date.now();
+      this.lastMessageAt = Date.now();
       queue = queue
         .then(() => decode(data))
         .then((update) => {
-          if (socket === this.socket && this.store.value.apply(update)) this.drawSoon();
+          if (socket === this.socket && this.store.value.apply(update)) this.renderSoon();
         })
-        .catch((error) => this.lost(`An update cannot be read: ${messageOf(error)}`));
+        .catch((error) => this.disconnected(`Cannot decode an update: ${messageOf(error)}`));
     };
-    socket.onclose = ({ reason }) => socket === this.socket && this.lost(reason);
+    socket.onclose = ({ reason }) => socket === this.socket && this.disconnected(reason);
   }
 
   private close(): void {
@@ -63,19 +63,20 @@ export class Feed {
     this.socket = undefined;
   }
 
-  /** A browser does not tell why a socket was refused. A plain request finds out, and renews the token. */
-  private lost(reason: string): void {
+  /** Browsers do not expose why a WebSocket was rejected. An HTTP request finds the reason and renews the token. */
+  private disconnected(reason: string): void {
     const model = this.store.value;
-    const isNews = !model.trouble;
+    const isFirstFailure = !model.errorText;
     this.close();
-    model.trouble ??= reason || "The WebSocket to the node is closed. A proxy in between must pass it on.";
-    get(isNews ? "api/v1/live" : "api/v1/whoami").catch((error) => (model.trouble &&= messageOf(error)));
+    model.errorText ??=
+      reason || "The WebSocket to the node was closed. If you use a proxy, it must forward WebSockets.";
+    get(isFirstFailure ? "api/v1/live" : "api/v1/whoami").catch((cause) => (model.errorText &&= messageOf(cause)));
   }
 
-  private drawSoon(): void {
-    this.drawing ||= window.setTimeout(() => {
-      this.drawing = 0;
+  private renderSoon(): void {
+    this.renderTimer ||= window.setTimeout(() => {
+      this.renderTimer = 0;
       this.store.set(this.store.value);
-    }, NEWS_MS);
+    }, URGENT_RENDER_MS);
   }
 }

@@ -1,4 +1,4 @@
-// What the page knows of the cluster: all updates, applied in their order.
+// The page's model of the cluster, built by applying the live updates in order.
 
 import { age } from "../format";
 import type {
@@ -16,17 +16,17 @@ import type {
 
 const EVENTS_MAX = 1000;
 
-/** One node as it last reported. A silent node keeps its last state. */
+/** A node's last reported state, which is kept while the node is unresponsive. */
 export class Node {
   member?: Member;
   status?: Status;
-  /** Why it does not report. */
-  silent?: string;
-  /** When it last reported, by the clock of the browser. */
-  heard = 0;
+  /** Why the node is not reporting, if it is not. */
+  unresponsive?: string;
+  /** The time of the last report, by the browser's clock. */
+  lastReportAt = 0;
   readonly actors = new Map<string, Actor>();
   readonly replicas = new Map<string, Replica>();
-  /** When actors last failed, by the clock of the node. */
+  /** The time of each actor's last failure, by the node's clock. */
   readonly failures = new Map<string, number>();
 
   constructor(readonly id: number) {}
@@ -36,16 +36,16 @@ export class Node {
   }
 
   get lastSeen(): string {
-    return this.heard ? `last seen ${age(Date.now() - this.heard)} ago` : "not seen";
+    return this.lastReportAt ? `last seen ${age(Date.now() - this.lastReportAt)} ago` : "never seen";
   }
 }
 
-export type Happening = NodeEvent & { key: string; node: Node };
+export type ClusterEvent = NodeEvent & { key: string; node: Node };
 
-/** Says whether a name came or went. */
-function change<T>(rows: Map<string, T>, changes: Changes<T>, whole: boolean): boolean {
-  let reshaped = whole;
-  if (whole) rows.clear();
+/** Applies row changes. Returns true if a row was added or removed. */
+function applyChanges<T>(rows: Map<string, T>, changes: Changes<T>, isSnapshot: boolean): boolean {
+  let reshaped = isSnapshot;
+  if (isSnapshot) rows.clear();
   for (const [name, row] of Object.entries(changes)) {
     reshaped ||= !row || !rows.has(name);
     if (row) rows.set(name, row);
@@ -57,15 +57,15 @@ function change<T>(rows: Map<string, T>, changes: Changes<T>, whole: boolean): b
 export class Model {
   name = "";
   cluster?: ClusterReport;
-  /** By number. */
+  /** Sorted by ID. */
   nodes: Node[] = [];
   readonly shards = new Map<string, Placement>();
-  /** The newest first. */
-  events: Happening[] = [];
-  /** Changes when an actor comes or goes. */
-  shape = 0;
-  /** Why the page hears nothing. */
-  trouble?: string;
+  /** Newest first. */
+  events: ClusterEvent[] = [];
+  /** Incremented when an actor is added or removed. */
+  treeVersion = 0;
+  /** Why the page is not receiving updates. */
+  errorText?: string;
 
   nameOf(id: number): string {
     return this.nodes.find((node) => node.id === id)?.name ?? `node ${id}`;
@@ -77,27 +77,27 @@ export class Model {
     return node;
   }
 
-  /** Says whether the update is news that is to be drawn at once. */
+  /** Applies an update. Returns true if it should be rendered immediately. */
   apply(update: Update): boolean {
-    this.trouble = undefined;
+    this.errorText = undefined;
     if (update.kind === "cluster") {
       [this.name, this.cluster] = [update.name, update.cluster];
-      change(this.shards, update.shards, update.whole);
+      applyChanges(this.shards, update.shards, update.whole);
       update.cluster.nodes.forEach((member) => (this.node(member.node).member = member));
       this.nodes = this.nodes.filter((node) => node.member?.state !== "removed");
       return true;
     }
     const node = this.node(update.node);
-    const before = node.silent;
-    node.silent = update.kind === "silent" ? update.why : undefined;
-    if (update.kind === "node") this.hear(node, update);
-    return before !== node.silent || (update.kind === "node" && (update.whole || update.events.length > 0));
+    const before = node.unresponsive;
+    node.unresponsive = update.kind === "silent" ? update.why : undefined;
+    if (update.kind === "node") this.applyNodeUpdate(node, update);
+    return before !== node.unresponsive || (update.kind === "node" && (update.whole || update.events.length > 0));
   }
 
-  private hear(node: Node, { whole, status, actors, replicas, events }: NodeUpdate): void {
-    [node.status, node.heard] = [status, Date.now()];
-    if (change(node.actors, actors, whole)) this.shape += 1;
-    change(node.replicas, replicas, whole);
+  private applyNodeUpdate(node: Node, { whole, status, actors, replicas, events }: NodeUpdate): void {
+    [node.status, node.lastReportAt] = [status, Date.now()];
+    if (applyChanges(node.actors, actors, whole)) this.treeVersion += 1;
+    applyChanges(node.replicas, replicas, whole);
     if (whole) node.failures.clear();
     if (events.length === 0) return;
     const all = new Map(this.events.map((event) => [event.key, event]));

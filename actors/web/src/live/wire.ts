@@ -1,4 +1,4 @@
-// The updates of /api/v1/live, as far as the page reads them. docs/WEB.md describes them.
+// The parts of the /api/v1/live updates that the page uses. See docs/WEB.md.
 
 export interface Actor {
   parent: string | null;
@@ -59,14 +59,14 @@ export interface Member {
   new_store?: string;
 }
 
-export interface Wish {
+export interface ProposedMove {
   shard: string;
   from: number | null;
   to: number | null;
   why: string;
 }
 
-export interface Move extends Wish {
+export interface Move extends ProposedMove {
   id: number;
   stage: string;
   copy: Copy | null;
@@ -86,7 +86,7 @@ export interface Placement {
   lost: number[];
 }
 
-/** Rows by name; null: the row is gone. */
+/** Changed rows by name. Null means that the row was removed. */
 export type Changes<T> = Record<string, T | null>;
 
 export interface NodeUpdate {

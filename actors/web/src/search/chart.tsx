@@ -1,15 +1,15 @@
-// The answer to a metric query: a line for each series, and a table of them.
+// The result of a metric query: a line chart and a table of its series.
 
 import { useEffect, useMemo } from "preact/hooks";
-import { ask } from "../api";
-import { counted } from "../format";
+import { lokiRequest } from "../api";
+import { pluralize } from "../format";
 import { MS, nanos } from "../time";
-import { useAnswer } from "../ui/answer";
-import { CostView } from "./explain";
+import { useRequest } from "../ui/request";
+import { QueryStatsView } from "./explain";
 import { selector } from "./logql";
 import { Plot, slotsOf } from "./plot";
 import { stepOf } from "./range";
-import type { Question, Result, Series } from "./records";
+import type { SearchRequest, Result, Series } from "./records";
 import { brief } from "./text";
 
 const POINTS_MAX = 300;
@@ -20,22 +20,22 @@ const PRECISE = new Intl.NumberFormat("en", {
   roundingPriority: "morePrecision",
 });
 
-const shown = (value?: number) => (value === undefined ? "" : PRECISE.format(value));
+const formatValue = (value?: number) => (value === undefined ? "" : PRECISE.format(value));
 const colour = (series: number) => `colour-${COLOURS[series % COLOURS.length]}`;
 
-/** Each slot has the value at the next multiple of the step. */
-async function evaluate({ query, range, explain }: Question, signal: AbortSignal) {
+/** Runs the query. Each slot gets the value at the next multiple of the step. */
+async function evaluate({ query, range, explain }: SearchRequest, signal: AbortSignal) {
   const step = stepOf(range, POINTS_MAX);
   const slots = slotsOf(range, step);
   const start = range.start - (range.start % step) + step;
-  const asked = {
+  const parameters = {
     query,
     start,
     end: start + BigInt(slots.length - 1) * step,
     step: `${step / MS}ms`,
     explain: String(explain),
   };
-  const { result, ...cost } = (await ask<Result<Series>>("query_range", asked, signal)).data;
+  const { result, ...queryStats } = (await lokiRequest<Result<Series>>("query_range", parameters, signal)).data;
   const series = result.map(({ metric, values }) => {
     const known = new Map(
       values.map(([seconds, value]) => [
@@ -48,14 +48,14 @@ async function evaluate({ query, range, explain }: Question, signal: AbortSignal
       name: selector(metric),
       points: slots.map((_, at) => known.get(at)),
       last: [...known.values()].at(-1),
-      least: finite[0],
-      most: finite.at(-1),
+      min: finite[0],
+      max: finite.at(-1),
     };
   });
-  return { slots, series, cost };
+  return { slots, series, queryStats };
 }
 
-/** A gap stays a gap, and a point between two gaps is a dot. */
+/** Builds an SVG path. Missing points leave gaps, and an isolated point is drawn as a dot. */
 function path(points: (number | undefined)[], low: number, high: number): string {
   const part = (value = NaN, at: number) =>
     Number.isFinite(value)
@@ -64,13 +64,13 @@ function path(points: (number | undefined)[], low: number, high: number): string
   return points.map(part).join("");
 }
 
-export function Chart({ question, fail }: { question: Question; fail: (why: string) => void }) {
-  const { value, trouble } = useAnswer((signal) => evaluate(question, signal), [question]);
-  useEffect(() => void (trouble && fail(trouble)), [trouble]);
+export function Chart({ search, fail }: { search: SearchRequest; fail: (why: string) => void }) {
+  const { value, errorText } = useRequest((signal) => evaluate(search, signal), [search]);
+  useEffect(() => void (errorText && fail(errorText)), [errorText]);
   const series = value?.series ?? [];
   const [low, high] = [
-    Math.min(0, ...series.map(({ least }) => least ?? 0)),
-    Math.max(0, ...series.map(({ most }) => most ?? 0)),
+    Math.min(0, ...series.map(({ min }) => min ?? 0)),
+    Math.max(0, ...series.map(({ max }) => max ?? 0)),
   ];
   const paths = useMemo(
     () => series.map(({ points }, at) => <path class={colour(at)} d={path(points, low, high)} />),
@@ -80,15 +80,15 @@ export function Chart({ question, fail }: { question: Question; fail: (why: stri
   const legend = (slot?: number) => (
     <table>
       <tr>
-        {["series", slot === undefined ? "last" : "here", "least", "most"].map((title) => (
+        {["series", slot === undefined ? "last" : "value", "min", "max"].map((title) => (
           <th>{title}</th>
         ))}
       </tr>
-      {series.map(({ name, points, last, least, most }, at) => (
+      {series.map(({ name, points, last, min, max }, at) => (
         <tr>
           <td class={colour(at)}>{brief(name)}</td>
-          {[slot === undefined ? last : points[slot], least, most].map((one) => (
-            <td>{shown(one)}</td>
+          {[slot === undefined ? last : points[slot], min, max].map((one) => (
+            <td>{formatValue(one)}</td>
           ))}
         </tr>
       ))}
@@ -96,9 +96,13 @@ export function Chart({ question, fail }: { question: Question; fail: (why: stri
   );
   return (
     <div class="scroll chart">
-      <CostView found={counted(series.length, "series", "series")} cost={value.cost} empty={!series.length} />
+      <QueryStatsView
+        found={pluralize(series.length, "series", "series")}
+        queryStats={value.queryStats}
+        empty={!series.length}
+      />
       {series.length > 0 && (
-        <Plot label="Chart" slots={value.slots} scale={[shown(high), shown(low)]} legend={legend}>
+        <Plot label="Chart" slots={value.slots} scale={[formatValue(high), formatValue(low)]} legend={legend}>
           {paths}
         </Plot>
       )}

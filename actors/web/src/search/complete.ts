@@ -1,6 +1,6 @@
-// Suggestions for the place of the caret: labels, their values, stages and functions.
+// Query completion at the caret: label names, label values, pipeline stages and functions.
 
-import { ask } from "../api";
+import { lokiRequest } from "../api";
 import { quote, significant, STAGES, type Token } from "./logql";
 import type { Range } from "./range";
 
@@ -11,30 +11,30 @@ const OVER_TIME = "count bytes sum avg min max quantile first last stddev stdvar
 const FUNCTIONS = [..."sum avg min max count topk bottomk rate bytes_rate".split(" "), ...OVER_TIME];
 const MATCHES = ["=", "!=", "=~", "!~"];
 
-/** What could stand between two places of a query. */
-export interface Gap {
+/** The range of the query that a completion replaces. */
+export interface Completion {
   from: number;
   to: number;
   typed: string;
-  /** The words themselves, or the route that has them. */
+  /** The candidates, or the API route that lists them. */
   source: string[] | { route: string; query: string };
   write: (word: string) => string;
 }
 
-/** The matchers before the one at the caret: they narrow what is suggested. */
-function others(inside: Token[]): string {
-  const whole = inside.slice(
+/** Returns a selector of the matchers before the caret, which narrows the suggestions. */
+function precedingMatchers(inside: Token[]): string {
+  const complete = inside.slice(
     0,
     Math.max(
       inside.findLastIndex(({ text }) => text === ","),
       0,
     ),
   );
-  const selects = whole.some(({ text }) => text === "=" || text === "=~");
-  return selects ? `{${whole.map(({ text }) => text).join("")}}` : "";
+  const hasPositiveMatcher = complete.some(({ text }) => text === "=" || text === "=~");
+  return hasPositiveMatcher ? `{${complete.map(({ text }) => text).join("")}}` : "";
 }
 
-export function gapAt(query: string, caret: number): Gap | undefined {
+export function completionAt(query: string, caret: number): Completion | undefined {
   const before = significant(query.slice(0, caret));
   const last = before.at(-1);
   const inString = last?.kind === "string" && /^"(?:[^"\\]|\\.)*$/.test(last.text);
@@ -44,17 +44,17 @@ export function gapAt(query: string, caret: number): Gap | undefined {
   const [previous, after] = [before.at(-1)?.text ?? "(", query.slice(span.to)];
   const brace = before.findLastIndex(({ text }) => text === "{" || text === "}");
   if (before[brace]?.text === "{") {
-    const narrowed = others(before.slice(brace + 1));
+    const selector = precedingMatchers(before.slice(brace + 1));
     const name = before.at(-2);
     if (MATCHES.includes(previous) && name?.kind === "word" && !/^["`]/.test(after)) {
       const write = (word: string) =>
         quote(previous.endsWith("~") ? word.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") : word);
-      return { ...span, source: { route: `label/${name.text}/values`, query: narrowed }, write };
+      return { ...span, source: { route: `label/${name.text}/values`, query: selector }, write };
     }
     if (inString || (previous !== "{" && previous !== ",")) return undefined;
     return {
       ...span,
-      source: { route: "labels", query: narrowed },
+      source: { route: "labels", query: selector },
       write: (word) => (/^\s*[=!]/.test(after) ? word : `${word}=`),
     };
   }
@@ -64,14 +64,20 @@ export function gapAt(query: string, caret: number): Gap | undefined {
   return previous === "(" && span.typed ? { ...span, source: functions, write: (word) => `${word}(` } : undefined;
 }
 
-export async function wordsOf(gap: Gap | undefined, range: Range | undefined, signal: AbortSignal): Promise<string[]> {
-  if (!gap) return [];
-  if (Array.isArray(gap.source)) return gap.source;
-  return (await ask<{ data: string[] }>(gap.source.route, { query: gap.source.query, ...range }, signal)).data;
+export async function fetchCandidates(
+  completion: Completion | undefined,
+  range: Range | undefined,
+  signal: AbortSignal,
+): Promise<string[]> {
+  if (!completion) return [];
+  if (Array.isArray(completion.source)) return completion.source;
+  return (
+    await lokiRequest<{ data: string[] }>(completion.source.route, { query: completion.source.query, ...range }, signal)
+  ).data;
 }
 
-/** Words that begin with what is typed come first, then those that hold it. */
-export function fitting(words: string[], typed: string): string[] {
+/** Filters the candidates: prefix matches first, then substring matches. */
+export function matching(words: string[], typed: string): string[] {
   const at = (word: string) => word.toLowerCase().indexOf(typed.toLowerCase());
   return [...words.filter((word) => at(word) === 0), ...words.filter((word) => at(word) > 0)].slice(0, SHOWN_MAX);
 }

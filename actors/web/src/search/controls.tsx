@@ -1,4 +1,4 @@
-// What a search is made of: query, range, order and tenant. What is typed counts once it is run.
+// The search form: query, time range, order and tenant. Edits take effect when the search is run.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { address, type Address, go, href } from "../address";
@@ -9,12 +9,12 @@ import { useKeys } from "../ui/keys";
 import { copy } from "../ui/notice";
 import { Editor } from "./editor";
 import { asLogql, errorAt } from "./logql";
-import { command } from "./opened";
-import { parseRange, parseSpan, type Range, shifted, writeRange } from "./range";
+import { command } from "./details";
+import { parseRange, parseSpan, type Range, shifted, formatRange } from "./range";
 
-export const USUAL_RANGE = "1h";
+export const DEFAULT_RANGE = "1h";
 
-/** Text that follows the address until it is edited. `undo` takes back the last change that came from the address. */
+/** Editable text that follows the URL until it is edited. `undo` reverts the last change that came from the URL. */
 function useDraft(given: string) {
   const [text, edit] = useState(given);
   const before = useRef<string | undefined>(undefined);
@@ -30,31 +30,31 @@ function useDraft(given: string) {
   return { text, edit, undo };
 }
 
-/** A span stays as it is typed. Other ranges are written out, since "14:00" means another time tomorrow or elsewhere. */
-function spelled(typed: string, inZone = zone.value): string {
+/** Keeps a duration as typed and makes other ranges absolute, because "14:00" depends on the day and time zone. */
+function normalizeRange(typed: string, inZone = zone.value): string {
   const range = parseSpan(typed.trim()) === undefined && parseRange(typed, nanos(Date.now()), zone.value);
-  return range ? writeRange(range, inZone) : typed.trim();
+  return range ? formatRange(range, inZone) : typed.trim();
 }
 
 interface ControlsProps {
   range?: Range;
   oldestFirst: boolean;
-  trouble?: string;
+  errorText?: string;
   again: () => void;
 }
 
-export function Controls({ range, oldestFirst, trouble = "", again }: ControlsProps) {
+export function Controls({ range, oldestFirst, errorText = "", again }: ControlsProps) {
   const { q = "", tail, ...given } = address.value;
   const [query, span, tenant] = [
     useDraft(q),
-    useDraft(spelled(given.range ?? USUAL_RANGE)),
+    useDraft(normalizeRange(given.range ?? DEFAULT_RANGE)),
     useDraft(given.tenant ?? ""),
   ];
   const run = (change: Address = {}) => {
     go({
       view: "search",
       q: query.text,
-      range: spelled(span.text, "utc"),
+      range: normalizeRange(span.text, "utc"),
       tenant: tenant.text.trim(),
       line: "",
       ...change,
@@ -65,19 +65,19 @@ export function Controls({ range, oldestFirst, trouble = "", again }: ControlsPr
     event.preventDefault();
     run();
   };
-  const shift = (spans: bigint) => () => range && run({ range: writeRange(shifted(range, spans)), tail: "" });
-  const turn = () => {
+  const shift = (spans: bigint) => () => range && run({ range: formatRange(shifted(range, spans)), tail: "" });
+  const toggleOrder = () => {
     order.set(oldestFirst ? "newest" : "oldest");
     run({ order: order.value });
   };
   const link = (range: Range) =>
-    href({ view: "search", range: writeRange(range), order: oldestFirst ? "oldest" : "newest" });
+    href({ view: "search", range: formatRange(range), order: oldestFirst ? "oldest" : "newest" });
   useKeys({ "[": shift(-1n), "]": shift(1n) });
   return (
     <form class="bar controls" onSubmit={submit}>
       <Editor
         {...query}
-        wrongAt={query.text === asLogql(q) ? errorAt(q, trouble) : undefined}
+        errorIndex={query.text === asLogql(q) ? errorAt(q, errorText) : undefined}
         range={range}
         run={run}
       />
@@ -95,7 +95,7 @@ export function Controls({ range, oldestFirst, trouble = "", again }: ControlsPr
         <button type="button" aria-label="Later" onClick={shift(1n)}>
           ›
         </button>
-        <button type="button" onClick={turn}>
+        <button type="button" onClick={toggleOrder}>
           {oldestFirst ? "Oldest first" : "Newest first"}
         </button>
         <button type="button" aria-pressed={Boolean(tail)} onClick={() => run({ tail: tail ? "" : "1" })}>
@@ -104,7 +104,7 @@ export function Controls({ range, oldestFirst, trouble = "", again }: ControlsPr
         <input
           aria-label="Tenant"
           size={12}
-          placeholder={session.value.identity?.tenants.join("|") || "all tenants"}
+          placeholder={session.value.principal?.tenants.join("|") || "all tenants"}
           value={tenant.text}
           onInput={(event) => tenant.edit(event.currentTarget.value)}
         />

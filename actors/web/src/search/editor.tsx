@@ -1,51 +1,54 @@
-// The query: a text area over a coloured copy of its text, with suggestions. Nothing runs before Enter.
+// The query editor: a text area over a syntax-highlighted copy of its text, with completion. Only Enter runs the query.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { useAnswer } from "../ui/answer";
-import { fitting, gapAt, wordsOf } from "./complete";
+import { useRequest } from "../ui/request";
+import { matching, completionAt, fetchCandidates } from "./complete";
 import { tokens } from "./logql";
 import type { Range } from "./range";
 
 interface EditorProps {
   text: string;
-  /** Where the text is wrong. */
-  wrongAt?: number;
+  /** The position of a syntax error. */
+  errorIndex?: number;
   range?: Range;
   edit: (text: string) => void;
-  /** Takes back a change that was not typed; says whether there was one. */
+  /** Reverts a change that was not typed. Returns true if there was one. */
   undo: () => boolean;
   run: () => void;
 }
 
-function Coloured({ text, wrongAt = -1 }: Pick<EditorProps, "text" | "wrongAt">) {
+function Highlighted({ text, errorIndex = -1 }: Pick<EditorProps, "text" | "errorIndex">) {
   return (
     <pre aria-hidden>
       {tokens(`${text} `).map(({ kind, text, from, to }) =>
-        from <= wrongAt && wrongAt < to ? <mark>{text}</mark> : <span class={`token-${kind}`}>{text}</span>,
+        from <= errorIndex && errorIndex < to ? <mark>{text}</mark> : <span class={`token-${kind}`}>{text}</span>,
       )}
     </pre>
   );
 }
 
-export function Editor({ text, wrongAt, range, edit, undo, run }: EditorProps) {
+export function Editor({ text, errorIndex, range, edit, undo, run }: EditorProps) {
   const area = useRef<HTMLTextAreaElement>(null);
-  // No caret: no suggestions.
+  // Suggestions are hidden while `caret` is undefined.
   const [{ caret, chosen }, suggest] = useState<{ caret?: number; chosen: number }>({ chosen: 0 });
-  const gap = caret === undefined ? undefined : gapAt(text, caret);
-  const { value = [] } = useAnswer((signal) => wordsOf(gap, range, signal), [JSON.stringify(gap?.source)]);
-  const words = gap ? fitting(value, gap.typed) : [];
+  const completion = caret === undefined ? undefined : completionAt(text, caret);
+  const { value = [] } = useRequest(
+    (signal) => fetchCandidates(completion, range, signal),
+    [JSON.stringify(completion?.source)],
+  );
+  const words = completion ? matching(value, completion.typed) : [];
   const close = () => suggest({ chosen: 0 });
   const open = () => suggest({ caret: area.current?.selectionStart, chosen: 0 });
   useLayoutEffect(
     () => void document.getElementById(`suggestion-${chosen}`)?.scrollIntoView({ block: "nearest" }),
     [chosen],
   );
-  const take = (word = "") => {
-    if (!gap) return;
-    area.current?.setSelectionRange(gap.from, gap.to);
-    // Unlike a new value, this keeps the browser's undo.
-    document.execCommand("insertText", false, gap.write(word));
-    if (!gap.write(word).endsWith("=")) close();
+  const accept = (word = "") => {
+    if (!completion) return;
+    area.current?.setSelectionRange(completion.from, completion.to);
+    // Unlike setting the value, this preserves the browser's undo history.
+    document.execCommand("insertText", false, completion.write(word));
+    if (!completion.write(word).endsWith("=")) close();
   };
   const pressed = (event: KeyboardEvent) => {
     const { key, shiftKey, ctrlKey, metaKey, isComposing } = event;
@@ -54,7 +57,7 @@ export function Editor({ text, wrongAt, range, edit, undo, run }: EditorProps) {
     if (["Enter", "Escape", "ArrowLeft", "ArrowRight", "Home", "End"].includes(key)) close();
     if (key === "Enter") run();
     else if (key === " " && ctrlKey) open();
-    else if (words.length && key === "Tab") take(words[chosen]);
+    else if (words.length && key === "Tab") accept(words[chosen]);
     else if (words.length && step !== undefined) suggest({ caret, chosen: (chosen + step) % words.length });
     else if (key === "Escape" && !words.length) area.current?.blur();
     else if (!(key === "z" && (ctrlKey || metaKey) && undo())) return;
@@ -70,7 +73,7 @@ export function Editor({ text, wrongAt, range, edit, undo, run }: EditorProps) {
   };
   return (
     <div class="editor">
-      <Coloured text={text} wrongAt={wrongAt} />
+      <Highlighted text={text} errorIndex={errorIndex} />
       <textarea
         id="filter"
         ref={area}
@@ -78,9 +81,9 @@ export function Editor({ text, wrongAt, range, edit, undo, run }: EditorProps) {
         value={text}
         aria-label="Query"
         aria-autocomplete="list"
-        aria-invalid={wrongAt !== undefined}
+        aria-invalid={errorIndex !== undefined}
         {...listed}
-        placeholder="Text, or LogQL: begin with {"
+        placeholder="Search text, or LogQL starting with {"
         spellcheck={false}
         autocapitalize="off"
         onInput={typed}
@@ -88,12 +91,20 @@ export function Editor({ text, wrongAt, range, edit, undo, run }: EditorProps) {
         onBlur={close}
         onClick={close}
       />
-      {listed && <Suggestions words={words} chosen={chosen} take={take} />}
+      {listed && <Suggestions words={words} chosen={chosen} accept={accept} />}
     </div>
   );
 }
 
-const Suggestions = ({ words, chosen, take }: { words: string[]; chosen: number; take: (word: string) => void }) => (
+const Suggestions = ({
+  words,
+  chosen,
+  accept,
+}: {
+  words: string[];
+  chosen: number;
+  accept: (word: string) => void;
+}) => (
   <ul
     id="suggestions"
     role="listbox"
@@ -102,7 +113,7 @@ const Suggestions = ({ words, chosen, take }: { words: string[]; chosen: number;
     onMouseDown={(event) => event.preventDefault()}
   >
     {words.map((word, at) => (
-      <li id={`suggestion-${at}`} role="option" aria-selected={at === chosen} onClick={() => take(word)}>
+      <li id={`suggestion-${at}`} role="option" aria-selected={at === chosen} onClick={() => accept(word)}>
         {word}
       </li>
     ))}

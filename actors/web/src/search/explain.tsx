@@ -1,19 +1,19 @@
-// What an answer cost, and `explain` drawn: what each shard read, what it skipped and why, and how long it took.
+// Query statistics and the explain dialog: what each shard read, what it skipped and why, and how long it took.
 
 import type { ComponentChildren } from "preact";
-import { bytes, counted, number, sum } from "../format";
+import { bytes, pluralize, number, sum } from "../format";
 import { show } from "../ui/dialog";
-import type { Cost } from "./records";
+import type { QueryStats } from "./records";
 
-interface Work {
+interface ScanStats {
   skipped: Record<string, number>;
   read: { blocks: number; batches: number; records: number; bytes: number };
 }
 
-export interface Explained {
+export interface QueryExplanation {
   query: string;
-  total: Work;
-  shards: (Work & {
+  total: ScanStats;
+  shards: (ScanStats & {
     shard: string;
     replicas: { node: number | null }[];
     time: { askedSeconds: number; scanSeconds: number };
@@ -22,55 +22,56 @@ export interface Explained {
 
 const SKIPPED = {
   OutOfRange: "out of the time range",
-  OfOtherStreams: "of other streams",
-  WithoutIds: "without the id that is sought",
+  OfOtherStreams: "in other streams",
+  WithoutIds: "without the searched ID",
   BeyondLimit: "beyond the limit",
   HiddenByRetention: "hidden by retention",
 };
 
 interface Part {
-  words: string;
+  label: string;
   count: number;
 }
 
-/** Batches in the head count as blocks. */
-const parts = ({ read, skipped }: Work): Part[] => [
-  { words: "read", count: read.blocks + read.batches },
-  ...Object.entries(SKIPPED).map(([why, words]) => ({
-    words,
+/** Splits the blocks into read and skipped, by reason. Batches in the head count as blocks. */
+const parts = ({ read, skipped }: ScanStats): Part[] => [
+  { label: "read", count: read.blocks + read.batches },
+  ...Object.entries(SKIPPED).map(([why, label]) => ({
+    label,
     count: (skipped[`blocks${why}`] ?? 0) + (skipped[`batches${why}`] ?? 0),
   })),
 ];
 
-const blocksOf = (work: Work) => sum(parts(work).map(({ count }) => count));
+const blocksOf = (work: ScanStats) => sum(parts(work).map(({ count }) => count));
 const colour = (part: number) => `colour-${[4, 3, 2, 5, 6, 1][part]}`;
 const ms = (seconds: number) => `${(seconds * 1000).toFixed(1)} ms`;
-const inWords = (all: Part[]) =>
+const describeParts = (all: Part[]) =>
   all
     .filter(({ count }) => count)
-    .map(({ words, count }) => `${number(count)} ${words}`)
+    .map(({ label, count }) => `${number(count)} ${label}`)
     .join(", ") || "none";
 
-const Bar = ({ of, most }: { of: Part[]; most: number }) => (
-  <div class="stack" role="img" aria-label={inWords(of)} title={inWords(of)}>
+const Bar = ({ of, max }: { of: Part[]; max: number }) => (
+  <div class="stack" role="img" aria-label={describeParts(of)} title={describeParts(of)}>
     {of.map(({ count }, at) => (
-      <span class={colour(at)} style={{ width: `${(100 * count) / (most || 1)}%` }} />
+      <span class={colour(at)} style={{ width: `${(100 * count) / (max || 1)}%` }} />
     ))}
   </div>
 );
 
-function Drawn({ explained: { query, total, shards } }: { explained: Explained }) {
-  const [most, longest] = [Math.max(...shards.map(blocksOf)), Math.max(...shards.map(({ time }) => time.askedSeconds))];
+function ExplainView({ explained: { query, total, shards } }: { explained: QueryExplanation }) {
+  const [max, longest] = [Math.max(...shards.map(blocksOf)), Math.max(...shards.map(({ time }) => time.askedSeconds))];
   return (
     <div class="explain" tabIndex={0}>
       <code>{query}</code>
-      <Bar of={parts(total)} most={blocksOf(total)} />
+      <Bar of={parts(total)} max={blocksOf(total)} />
       <p class="buttons">
-        Blocks: {parts(total).map((part, at) => part.count > 0 && <span class={colour(at)}>{inWords([part])}</span>)}
+        Blocks:{" "}
+        {parts(total).map((part, at) => part.count > 0 && <span class={colour(at)}>{describeParts([part])}</span>)}
       </p>
       <table>
         <tr>
-          {["shard", "node", "blocks", "records read", "scan and waiting", "time"].map((title) => (
+          {["shard", "node", "blocks", "records read", "scan and wait time", "time"].map((title) => (
             <th>{title}</th>
           ))}
         </tr>
@@ -79,16 +80,16 @@ function Drawn({ explained: { query, total, shards } }: { explained: Explained }
             <td>{shard}</td>
             <td>{replicas.map(({ node }) => node).join(", ")}</td>
             <td>
-              <Bar of={parts(work)} most={most} />
+              <Bar of={parts(work)} max={max} />
             </td>
             <td>{number(work.read.records)}</td>
             <td>
               <Bar
                 of={[
-                  { words: "ms scan", count: 1000 * scanSeconds },
-                  { words: "ms waiting", count: 1000 * Math.max(askedSeconds - scanSeconds, 0) },
+                  { label: "ms scan", count: 1000 * scanSeconds },
+                  { label: "ms waiting", count: 1000 * Math.max(askedSeconds - scanSeconds, 0) },
                 ]}
-                most={1000 * longest}
+                max={1000 * longest}
               />
             </td>
             <td>{ms(askedSeconds)}</td>
@@ -99,33 +100,33 @@ function Drawn({ explained: { query, total, shards } }: { explained: Explained }
   );
 }
 
-function whyNothing(total: Work): string {
+function emptyResultReason(total: ScanStats): string {
   if (total.read.records > 0)
-    return `${counted(total.read.records, "record")} of these streams were read, and none passed the filters.`;
+    return `${pluralize(total.read.records, "record")} from these streams were read, but none matched the filters.`;
   return blocksOf(total)
-    ? `Blocks: ${inWords(parts(total))}.`
-    : "The cluster holds no records yet. Try millpond send FILE.";
+    ? `Blocks: ${describeParts(parts(total))}.`
+    : "The cluster has no records yet. Try millpond send FILE.";
 }
 
-interface CostProps {
+interface QueryStatsProps {
   found: string;
-  cost: Cost;
+  queryStats: QueryStats;
   empty: boolean;
   children?: ComponentChildren;
 }
 
-export function CostView({
+export function QueryStatsView({
   found,
-  cost: {
+  queryStats: {
     stats: { summary },
     explain,
   },
   empty,
   children,
-}: CostProps) {
+}: QueryStatsProps) {
   const skipped =
     explain &&
-    `, skipped ${counted(
+    `, skipped ${pluralize(
       sum(
         parts(explain.total)
           .slice(1)
@@ -138,13 +139,13 @@ export function CostView({
       <div class="bar">
         <b role="status">{found}</b>
         <span class="faint grow">
-          read {counted(summary.totalLinesProcessed, "record")} ({bytes(summary.totalBytesProcessed)}){skipped} in{" "}
+          read {pluralize(summary.totalLinesProcessed, "record")} ({bytes(summary.totalBytesProcessed)}){skipped} in{" "}
           {ms(summary.execTime)}
         </span>
         {children}
-        {explain && <button onClick={() => show("Explain", () => <Drawn explained={explain} />)}>Explain</button>}
+        {explain && <button onClick={() => show("Explain", () => <ExplainView explained={explain} />)}>Explain</button>}
       </div>
-      {empty && <p class="empty">Nothing was found. {explain && whyNothing(explain.total)}</p>}
+      {empty && <p class="empty">Nothing was found. {explain && emptyResultReason(explain.total)}</p>}
     </>
   );
 }

@@ -1,11 +1,11 @@
-// The fields of the first lines, the most frequent first. Their values are counted when a field is opened.
+// The fields of the first page of lines, most frequent first. Values are counted when a field is expanded.
 
 import { useMemo, useState } from "preact/hooks";
-import { counted, number } from "../format";
-import { useAnswer } from "../ui/answer";
-import { Trouble } from "../ui/notice";
+import { pluralize, number } from "../format";
+import { useRequest } from "../ui/request";
+import { ErrorMessage } from "../ui/notice";
 import { type Field, withField } from "./logql";
-import { fetchLines, type Line, type Question } from "./records";
+import { fetchLines, type Line, type SearchRequest } from "./records";
 import { Value } from "./value";
 
 const FIELDS_SHOWN = 20;
@@ -14,21 +14,21 @@ const VALUES_SHOWN = 10;
 type Sampled = Field & { values: string[] };
 type Sample = [Field["source"], Line[]];
 
-/** The same lines once more through each parser that may find something in them. */
-function parsedSamples(question: Question, lines: Line[], signal: AbortSignal): Promise<Sample[]> {
-  const signs = [
+/** Fetches the same lines again through each parser that might apply to them. */
+function parsedSamples(search: SearchRequest, lines: Line[], signal: AbortSignal): Promise<Sample[]> {
+  const parsers = [
     ["json", /^\s*\{/],
     ["logfmt", /^(?!\s*\{).*?\w=/],
   ] as const;
-  const asked = signs
-    .filter(([, sign]) => lines.some(({ text }) => sign.test(text)))
-    .map(async ([source, sign]): Promise<Sample> => {
-      const query = withField(question.query, { name: "", source });
-      if (query === question.query) return [source, []];
-      const again = await fetchLines({ ...question, query, explain: false }, lines.length, signal);
-      return [source, again.lines.filter(({ text }) => sign.test(text))];
+  const requests = parsers
+    .filter(([, pattern]) => lines.some(({ text }) => pattern.test(text)))
+    .map(async ([source, pattern]): Promise<Sample> => {
+      const query = withField(search.query, { name: "", source });
+      if (query === search.query) return [source, []];
+      const parsed = await fetchLines({ ...search, query, explain: false }, lines.length, signal);
+      return [source, parsed.lines.filter(({ text }) => pattern.test(text))];
     });
-  return Promise.all(asked);
+  return Promise.all(requests);
 }
 
 function fieldsOf(samples: Sample[]): Sampled[] {
@@ -61,31 +61,33 @@ function FieldView({ field }: { field: Sampled }) {
           <span class="faint">{number(all.length)}</span>
         </div>
       ))}
-      {values.length > VALUES_SHOWN && <p class="faint">and {counted(values.length - VALUES_SHOWN, "other value")}</p>}
+      {values.length > VALUES_SHOWN && (
+        <p class="faint">and {pluralize(values.length - VALUES_SHOWN, "other value")}</p>
+      )}
     </details>
   );
 }
 
-export function Fields({ question, lines }: { question: Question; lines: Line[] }) {
-  const [sought, setSought] = useState("");
-  const { value: parsed, trouble } = useAnswer((signal) => parsedSamples(question, lines, signal), [lines]);
+export function Fields({ search, lines }: { search: SearchRequest; lines: Line[] }) {
+  const [nameFilter, setNameFilter] = useState("");
+  const { value: parsed, errorText } = useRequest((signal) => parsedSamples(search, lines, signal), [lines]);
   const all = useMemo(() => fieldsOf([["stream", lines], ["record", lines], ...(parsed ?? [])]), [lines, parsed]);
-  const fitting = all.filter(({ name }) => name.toLowerCase().includes(sought.toLowerCase()));
+  const matching = all.filter(({ name }) => name.toLowerCase().includes(nameFilter.toLowerCase()));
   return (
     <section aria-label="Fields">
       <h2>
-        Fields <span class="faint">of {counted(lines.length, "line")}</span>
+        Fields <span class="faint">in {pluralize(lines.length, "line")}</span>
       </h2>
       <input
         aria-label="Find a field"
-        placeholder={`Find one of ${number(all.length)}`}
-        value={sought}
-        onInput={(event) => setSought(event.currentTarget.value)}
+        placeholder={`Search ${pluralize(all.length, "field")}`}
+        value={nameFilter}
+        onInput={(event) => setNameFilter(event.currentTarget.value)}
       />
-      {fitting.slice(0, FIELDS_SHOWN).map((field) => (
+      {matching.slice(0, FIELDS_SHOWN).map((field) => (
         <FieldView key={field.name} field={field} />
       ))}
-      <Trouble why={trouble} />
+      <ErrorMessage why={errorText} />
     </section>
   );
 }

@@ -1,26 +1,26 @@
-// A long list of lines. All of them are in the page, so the browser's own search, selection and copying work.
+// A long list of lines. All of them are in the DOM, so the browser's find, selection and copying work.
 //
-// The browser skips blocks of lines that are out of sight, and whole chapters of blocks. A block never changes once it is full.
+// The browser skips rendering for off-screen blocks of lines, and for whole groups of blocks. A full block never changes.
 
 import { address, go } from "../address";
 import { zone } from "../settings";
 import type { Zone } from "../time";
-import { selects } from "../ui/keys";
+import { endsTextSelection } from "../ui/keys";
 import { copy } from "../ui/notice";
 import { pure, sameFields } from "../ui/pure";
-import { Opened } from "./opened";
+import { LineDetails } from "./details";
 import { idOf, type Line } from "./records";
 import { columnsOf, row } from "./row";
 
 const BLOCK_LINES = 50;
-const CHAPTER_BLOCKS = 40;
+const GROUP_BLOCKS = 40;
 
 export interface Block {
   number: number;
   lines: Line[];
 }
 
-/** The blocks with more lines at their end. */
+/** Returns the blocks with `lines` appended. */
 export function appended(blocks: Block[], lines: Line[]): Block[] {
   const last = blocks.at(-1) ?? { number: 0, lines: [] };
   const [all, more] = [blocks.slice(0, -1), last.lines.concat(lines)];
@@ -29,7 +29,7 @@ export function appended(blocks: Block[], lines: Line[]): Block[] {
   return all;
 }
 
-/** The newest blocks that hold about so many lines. */
+/** Returns the newest blocks, holding about `lines` lines. */
 export const newest = (blocks: Block[], lines: number): Block[] => blocks.slice(-Math.ceil(lines / BLOCK_LINES) - 1);
 
 export const countOf = (blocks: Block[]): number =>
@@ -37,7 +37,7 @@ export const countOf = (blocks: Block[]): number =>
 
 export const timeOf = (id = ""): bigint => BigInt(/^\d+/.exec(id)?.[0] ?? -1);
 
-/** The line that was opened last. Of equal lines the address alone would name the first. */
+/** The most recently opened line. The URL cannot distinguish identical lines. */
 let clicked: Line | undefined;
 
 function find(blocks: Block[], id?: string): Line | undefined {
@@ -74,12 +74,12 @@ const BlockView = pure(({ lines, open, columns, zone }: BlockProps) => {
     <div
       class="block"
       style={{ "--lines": lines.length }}
-      onClick={(event) => selects(event) || toggle(lineAt(event))}
+      onClick={(event) => endsTextSelection(event) || toggle(lineAt(event))}
       onKeyDown={pressed}
     >
       {lines.flatMap((line, at) => [
         row(line, at, names, zone, line === open),
-        line === open && <Opened key="opened" line={line} />,
+        line === open && <LineDetails key="opened" line={line} />,
       ])}
     </div>
   );
@@ -101,12 +101,12 @@ function moveInLines(event: KeyboardEvent): void {
 export function Lines({ blocks }: { blocks: Block[] }) {
   const { line, columns } = address.value;
   const open = find(blocks, line);
-  const chapters = [...Map.groupBy(blocks, ({ number }) => Math.floor(number / CHAPTER_BLOCKS))];
+  const groups = [...Map.groupBy(blocks, ({ number }) => Math.floor(number / GROUP_BLOCKS))];
   return (
     <section class="lines" aria-label="Lines" tabIndex={0} onKeyDown={moveInLines}>
-      {chapters.map(([key, chapter]) => (
-        <div key={key} class="chapter" style={{ "--lines": countOf(chapter) }}>
-          {chapter.map(({ number, lines }) => (
+      {groups.map(([key, group]) => (
+        <div key={key} class="block-group" style={{ "--lines": countOf(group) }}>
+          {group.map(({ number, lines }) => (
             <BlockView
               key={number}
               lines={lines}

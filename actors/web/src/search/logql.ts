@@ -1,16 +1,16 @@
-// As much of LogQL as it takes to colour a query and to add a filter to it. The node alone judges it.
+// Just enough LogQL to highlight a query and add filters to it. Only the node validates queries.
 
 export interface Token {
-  kind: "blank" | "comment" | "string" | "number" | "word" | "sign";
+  kind: "space" | "comment" | "string" | "number" | "word" | "operator";
   text: string;
   from: number;
   to: number;
 }
 
 const TOKEN =
-  /(?<blank>\s+)|(?<comment>#.*)|(?<string>"(?:[^"\\\n]|\\.)*"?|`[^`]*`?)|(?<number>\d[\w.µ]*)|(?<word>[A-Za-z_:][\w:]*)|(?<sign>[|!][=~>]|=~|[=<>]=|[^])/gu;
+  /(?<space>\s+)|(?<comment>#.*)|(?<string>"(?:[^"\\\n]|\\.)*"?|`[^`]*`?)|(?<number>\d[\w.µ]*)|(?<word>[A-Za-z_:][\w:]*)|(?<operator>[|!][=~>]|=~|[=<>]=|[^])/gu;
 
-/** Tokens cover every character, whatever the text. */
+/** Splits any text into tokens that cover every character. */
 export function tokens(text: string): Token[] {
   return [...text.matchAll(TOKEN)].map(({ 0: text, index: from, groups = {} }) => {
     const kind = Object.keys(groups).find((name) => groups[name] !== undefined) as Token["kind"];
@@ -19,15 +19,15 @@ export function tokens(text: string): Token[] {
 }
 
 export const significant = (text: string): Token[] =>
-  tokens(text).filter(({ kind }) => kind !== "blank" && kind !== "comment");
+  tokens(text).filter(({ kind }) => kind !== "space" && kind !== "comment");
 
-/** LogQL knows every escape that JSON writes. */
+/** Quotes a string. LogQL supports every JSON escape. */
 export const quote = (text: string): string => JSON.stringify(text);
 
-/** Every stream has this label. */
+/** Matches all streams, because every stream has this label. */
 const EVERYTHING = '{service_name=~".+"}';
 
-/** What is no LogQL is searched as text. */
+/** Returns LogQL unchanged, and turns any other text into a search for that text. */
 export function asLogql(text: string): string {
   const shape = significant(text)
     .map((token) => token.text)
@@ -45,11 +45,11 @@ export const selector = (labels: Record<string, string>): string =>
 
 export interface Field {
   name: string;
-  /** A label of the stream; one that the query has already; or one that a parser would find in the line. */
+  /** A stream label, a field that the query already returns, or a field that a parser would extract from the line. */
   source: "stream" | "record" | "json" | "logfmt";
 }
 
-/** Adds a stage behind the last one, before a comment that ends the query. */
+/** Appends a pipeline stage, before any trailing comment. */
 export function withStage(query: string, stage: string): string {
   const all = significant(query);
   const parentheses = all.findIndex(({ text }) => text !== "(");
@@ -57,7 +57,7 @@ export function withStage(query: string, stage: string): string {
   return query.slice(0, end).endsWith(stage) ? query : `${query.slice(0, end)} ${stage}${query.slice(end)}`;
 }
 
-/** The query with the parser that finds a field. */
+/** Adds the parser that extracts the field, unless the query already has it. */
 export function withField(query: string, { source }: Field): string {
   const parses = significant(query).some(
     ({ text }, at, all) => text === source && all[at - 1]?.text === "|" && all[at + 1]?.kind !== "word",
@@ -69,9 +69,9 @@ export const STAGES = "json logfmt pattern regexp unpack line_format label_forma
   " ",
 );
 
-/** Keeps or drops records by the value of a field. All other filters stay. */
-export function withFilter(query: string, field: Field, sign: "=" | "!=", value: string): string {
-  const matcher = `${field.name}${sign}${quote(value)}`;
+/** Adds a filter on a field's value, keeping all other filters. */
+export function withFilter(query: string, field: Field, operator: "=" | "!=", value: string): string {
+  const matcher = `${field.name}${operator}${quote(value)}`;
   if (field.source !== "stream")
     return withStage(withField(query, field), STAGES.includes(field.name) ? `| (${matcher})` : `| ${matcher}`);
   const all = significant(query);
@@ -91,7 +91,7 @@ export function withFilter(query: string, field: Field, sign: "=" | "!=", value:
   return `${query.slice(0, last.to)}${last.kind === "string" ? ", " : " "}${matcher}${query.slice(last.to)}`;
 }
 
-/** Where an error of the node points to. The node counts characters; a string counts UTF-16 units. */
+/** Returns the string index of a parse error. The node counts code points, but strings are indexed in UTF-16 units. */
 export function errorAt(query: string, message: string): number | undefined {
   const [, line, column] = /^parse error at line (\d+), col (\d+)/.exec(message)?.map(Number) ?? [];
   if (!line || !column) return undefined;

@@ -1,65 +1,67 @@
-// The answer to a log query: histogram, lines and fields. More lines are fetched as the list is scrolled.
+// The result of a log query: histogram, lines and fields. Fetches more lines as the list is scrolled.
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { address } from "../address";
 import { messageOf } from "../api";
-import { counted, number } from "../format";
-import { Trouble } from "../ui/notice";
-import { CostView } from "./explain";
+import { pluralize, number } from "../format";
+import { ErrorMessage } from "../ui/notice";
+import { QueryStatsView } from "./explain";
 import { Fields } from "./fields";
 import { Histogram } from "./histogram";
 import { appended, type Block, countOf, Lines, timeOf } from "./lines";
-import { type Line, PAGE_MAX, Pager, type Question } from "./records";
+import { type Line, PAGE_MAX, Pager, type SearchRequest } from "./records";
 
 const FIRST_PAGE = 500;
 const LINES_MAX = 100_000;
 
-export function Logs({ question, fail }: { question: Question; fail: (why: string) => void }) {
-  const pager = useMemo(() => new Pager(question), []);
+export function Logs({ search, fail }: { search: SearchRequest; fail: (why: string) => void }) {
+  const pager = useMemo(() => new Pager(search), []);
   const [{ blocks, first }, setFetched] = useState<{ blocks: Block[]; first?: Line[] }>({ blocks: [] });
-  const [{ wanted, trouble }, want] = useState<{ wanted: number; trouble?: string }>({ wanted: 1 });
-  const [named] = useState(timeOf(address.value.line));
-  const [count, { rest, cost, skipped }] = [countOf(blocks), pager];
+  const [{ wanted, errorText }, setWanted] = useState<{ wanted: number; errorText?: string }>({ wanted: 1 });
+  const [linkedTime] = useState(timeOf(address.value.line));
+  const [count, { rest, queryStats, skipped }] = [countOf(blocks), pager];
   const hasMore = rest !== undefined && count < LINES_MAX;
-  const fetches = hasMore && !trouble && (count < wanted || (rest.start <= named && named < rest.end));
+  const isFetching = hasMore && !errorText && (count < wanted || (rest.start <= linkedTime && linkedTime < rest.end));
   useEffect(() => {
-    if (!fetches) return undefined;
+    if (!isFetching) return undefined;
     const request = new AbortController();
     pager.next(first ? PAGE_MAX : FIRST_PAGE, request.signal).then(
       (lines) => setFetched({ blocks: appended(blocks, lines), first: first ?? lines }),
       (error) =>
-        request.signal.aborted || (first ? want({ wanted: 0, trouble: messageOf(error) }) : fail(messageOf(error))),
+        request.signal.aborted ||
+        (first ? setWanted({ wanted: 0, errorText: messageOf(error) }) : fail(messageOf(error))),
     );
     return () => request.abort();
-  }, [fetches, blocks]);
+  }, [isFetching, blocks]);
   const scrolled = ({ currentTarget }: Event) => {
     const { scrollTop, scrollHeight, clientHeight } = currentTarget as Element;
-    if (hasMore && !fetches && !trouble && scrollHeight - scrollTop < 3 * clientHeight) want({ wanted: count + 1 });
+    if (hasMore && !isFetching && !errorText && scrollHeight - scrollTop < 3 * clientHeight)
+      setWanted({ wanted: count + 1 });
   };
   const end = !rest
-    ? "These are all lines."
+    ? "End of results."
     : hasMore
       ? "Fetching more…"
-      : "No more are shown. Narrow the range or the query.";
+      : "Display limit reached. Narrow the time range or the query.";
   return (
     <>
-      <Histogram question={question} />
-      {first && cost ? (
-        <CostView found={`${counted(count, "line")} shown`} cost={cost} empty={count === 0}>
+      <Histogram search={search} />
+      {first && queryStats ? (
+        <QueryStatsView found={`${pluralize(count, "line")} shown`} queryStats={queryStats} empty={count === 0}>
           {hasMore && (
-            <button disabled={fetches} onClick={() => want({ wanted: LINES_MAX })}>
+            <button disabled={isFetching} onClick={() => setWanted({ wanted: LINES_MAX })}>
               Fetch up to {number(LINES_MAX)}
             </button>
           )}
-        </CostView>
+        </QueryStatsView>
       ) : (
         <p class="empty">Searching…</p>
       )}
-      <Trouble
+      <ErrorMessage
         why={
-          trouble ??
+          errorText ??
           (skipped
-            ? `${number(PAGE_MAX)} lines have the very same time. Any more of that time are left out: narrow the query.`
+            ? `${number(PAGE_MAX)} lines have the same timestamp. Any further lines with that timestamp are omitted: narrow the query.`
             : "")
         }
       />
@@ -67,10 +69,10 @@ export function Logs({ question, fail }: { question: Question; fail: (why: strin
         <div class="split">
           <div class="scroll" onScroll={scrolled}>
             <Lines blocks={blocks} />
-            <p class="empty">{!trouble && end}</p>
+            <p class="empty">{!errorText && end}</p>
           </div>
           <div class="side">
-            <Fields question={question} lines={first} />
+            <Fields search={search} lines={first} />
           </div>
         </div>
       )}

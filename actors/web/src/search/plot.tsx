@@ -1,13 +1,13 @@
-// What the histogram and the chart share: a time axis, and a range that is chosen by pointer or keys.
+// The plot shared by the histogram and the chart: a time axis with range selection by pointer or keyboard.
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { go } from "../address";
 import { zone } from "../settings";
-import { millis, stamp } from "../time";
-import { type Range, writeRange } from "./range";
+import { millis, formatTime } from "../time";
+import { type Range, formatRange } from "./range";
 
-/** A range cut at the multiples of a step. */
+/** Splits a range at the multiples of `step`. */
 export function slotsOf({ start, end }: Range, step: bigint): Range[] {
   const slots = [];
   for (let at = start - (start % step); at < end; at += step)
@@ -18,11 +18,11 @@ export function slotsOf({ start, end }: Range, step: bigint): Range[] {
 interface PlotProps {
   label: string;
   slots: Range[];
-  /** The values at the top and at the bottom. */
+  /** The labels at the top and bottom of the value axis. */
   scale: string[];
-  /** Drawn in a box that is one unit wide for each slot, and 100 high. */
+  /** SVG content, in a coordinate system one unit wide per slot and 100 high. */
   children: ComponentChildren;
-  /** The numbers of the slot that is pointed at, or of all. */
+  /** Renders the legend for the highlighted slot, or for all slots. */
   legend: (slot?: number) => ComponentChildren;
 }
 
@@ -36,7 +36,7 @@ export function Plot({ label, slots, scale, children, legend }: PlotProps) {
   };
   const choose = (one = -1, other = -1) => {
     const [first, last] = [slots[Math.min(one, other)], slots[Math.max(one, other)]];
-    if (first && last) go({ range: writeRange({ start: first.start, end: last.end }), line: "" });
+    if (first && last) go({ range: formatRange({ start: first.start, end: last.end }), line: "" });
   };
   const grab = (event: PointerEvent) => {
     if (event.button !== 0) return;
@@ -49,14 +49,14 @@ export function Plot({ label, slots, scale, children, legend }: PlotProps) {
       point({ at: within((at ?? (step > 0 ? -1 : slots.length)) + step), anchor: shiftKey ? anchor : undefined });
     if (key === "Enter") choose(at, anchor);
   };
-  const time = (moment = 0n) => stamp(millis(moment), zone.value).replace(/\.000$/, "");
+  const time = (timestamp = 0n) => formatTime(millis(timestamp), zone.value).replace(/\.000$/, "");
   const [from, to] = [Math.min(at ?? -1, anchor ?? -1), Math.max(at ?? -1, anchor ?? -1)];
   return (
     <figure>
       <div
         class="plot"
         role="group"
-        aria-label={`${label}. Arrows and Shift choose a range, Enter shows it.`}
+        aria-label={`${label}. Select a range with Shift and the arrow keys, then press Enter to zoom in.`}
         tabIndex={0}
         onKeyDown={pressed}
         onBlur={() => point({})}

@@ -1,20 +1,20 @@
-// Time ranges as people type and paste them.
+// Parsing and formatting of the time ranges that users type or paste.
 
-import { exact, millis, MS, nanos, SECOND, stamp, type Zone } from "../time";
+import { formatRfc3339, millis, MS, nanos, SECOND, formatTime, type Zone } from "../time";
 
-/** With its start and without its end, in nanoseconds. */
+/** In nanoseconds. The start is inclusive and the end exclusive. */
 export type Range = { start: bigint; end: bigint };
 
 export const RANGE_FORMS =
-  "Write 15m, 2h30m, 14:00-14:20, one moment, or two with “to” between them. A moment is RFC 3339, or epoch in s, ms, µs or ns.";
+  "Enter 15m, 2h30m, 14:00-14:20, one timestamp, or two separated by “to”. A timestamp is RFC 3339, or Unix time in s, ms, µs or ns.";
 
 const UNITS: Record<string, number> = { ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, w: 6048e5, y: 31_536e6 };
 const DAY = 86_400n * SECOND;
-/** One moment stands for so much time on each side of it. */
+/** A single timestamp expands to this much time on each side. */
 const AROUND = 300n * SECOND;
 const LATEST = 2n ** 63n - 1n;
 const CLOCK = /^\d?\d:\d\d(:\d\d)?$/;
-const MOMENT = /^(\d{4}-\d\d-\d\d)?[T ]?(?:(\d?\d:\d\d)(:\d\d)?(?:[.,](\d{1,9}))?)? ?(Z|UTC|[+-]\d\d:?\d\d)?$/i;
+const TIMESTAMP = /^(\d{4}-\d\d-\d\d)?[T ]?(?:(\d?\d:\d\d)(:\d\d)?(?:[.,](\d{1,9}))?)? ?(Z|UTC|[+-]\d\d:?\d\d)?$/i;
 
 export function parseSpan(text: string): bigint | undefined {
   if (!/^(\d{1,9}(\.\d+)?(ms|[smhdwy]) ?)+$/.test(text)) return undefined;
@@ -24,20 +24,20 @@ export function parseSpan(text: string): bigint | undefined {
   );
 }
 
-function parseMoment(text: string, now: bigint, zone: Zone): bigint | undefined {
+function parseTimestamp(text: string, now: bigint, zone: Zone): bigint | undefined {
   if (text === "now") return now;
   const [, whole, decimals = ""] = /^(\d{9,19})(?:\.(\d{1,9}))?$/.exec(text) ?? [];
   if (whole) {
     const digits = whole.length <= 11 ? 9 : whole.length <= 14 ? 6 : whole.length <= 17 ? 3 : 0;
     return BigInt(whole + decimals.padEnd(digits, "0").slice(0, digits));
   }
-  const [, date, clock, seconds = ":00", fraction = "", named] = MOMENT.exec(text) ?? [];
+  const [, date, clock, seconds = ":00", fraction = "", zoneName] = TIMESTAMP.exec(text) ?? [];
   if (!date && !clock) return undefined;
-  const day = date ?? stamp(millis(now), zone).slice(0, 10);
-  const suffix = named?.replace(/^(z|utc)$/i, "Z").replace(/(\d\d)(\d\d)/, "$1:$2") ?? (zone === "utc" ? "Z" : "");
+  const day = date ?? formatTime(millis(now), zone).slice(0, 10);
+  const suffix = zoneName?.replace(/^(z|utc)$/i, "Z").replace(/(\d\d)(\d\d)/, "$1:$2") ?? (zone === "utc" ? "Z" : "");
   const ms = Date.parse(`${day}T${(clock ?? "00:00").padStart(5, "0")}${seconds}${suffix}`);
-  // Date.parse takes the 30th of February for a day in March.
-  if (Number.isNaN(ms) || !stamp(Date.parse(day), "utc").startsWith(day)) return undefined;
+  // Date.parse accepts 30 February as a day in March.
+  if (Number.isNaN(ms) || !formatTime(Date.parse(day), "utc").startsWith(day)) return undefined;
   return nanos(ms) + BigInt(fraction.padEnd(9, "0"));
 }
 
@@ -45,13 +45,13 @@ function parseEnds(text: string, now: bigint, zone: Zone): Range | undefined {
   const clocks = text.split(/\s*(?:[-–]|to)\s*/);
   const areClocks = clocks.every((part) => CLOCK.test(part));
   const [first = "", second, third] = areClocks ? clocks : text.split(/\s+(?:to|[-–])\s+|\s*\.\.\s*/);
-  let start = parseMoment(first, now, zone);
-  // A time of day that has not come yet is that of yesterday.
-  if (areClocks && start !== undefined && start > now) start = parseMoment(first, now - DAY, zone);
+  let start = parseTimestamp(first, now, zone);
+  // A time of day in the future refers to yesterday.
+  if (areClocks && start !== undefined && start > now) start = parseTimestamp(first, now - DAY, zone);
   if (start === undefined || third !== undefined) return undefined;
   if (second === undefined) return { start: start - AROUND, end: start + AROUND };
-  let end = parseMoment(second, CLOCK.test(second) ? start : now, zone);
-  if (CLOCK.test(second) && end !== undefined && end < start) end = parseMoment(second, start + DAY, zone);
+  let end = parseTimestamp(second, CLOCK.test(second) ? start : now, zone);
+  if (CLOCK.test(second) && end !== undefined && end < start) end = parseTimestamp(second, start + DAY, zone);
   return end === undefined ? undefined : { start, end };
 }
 
@@ -62,9 +62,9 @@ export function parseRange(typed: string, now: bigint, zone: Zone): Range | unde
   return range && 0n <= range.start && range.start < range.end && range.end <= LATEST ? range : undefined;
 }
 
-/** Fixed times that mean the same to everybody. */
-export const writeRange = ({ start, end }: Range, zone: Zone = "utc"): string =>
-  `${exact(start, zone)} to ${exact(end, zone)}`;
+/** Formats a range as absolute times. */
+export const formatRange = ({ start, end }: Range, zone: Zone = "utc"): string =>
+  `${formatRfc3339(start, zone)} to ${formatRfc3339(end, zone)}`;
 
 export const shifted = ({ start, end }: Range, spans: bigint): Range => ({
   start: start + spans * (end - start),
@@ -76,8 +76,8 @@ const STEPS_MS = [
   216e5, 432e5,
 ];
 
-/** A round step that cuts the range into at most so many parts, the cut ones at both ends among them. */
-export function stepOf({ start, end }: Range, most: number): bigint {
-  const least = Number(end - start) / 1e6 / (most - 1);
-  return BigInt(STEPS_MS.find((step) => step >= least) ?? Math.ceil(least / 864e5) * 864e5) * MS;
+/** Returns a round step that splits the range into at most `max` slots, including partial ones at both ends. */
+export function stepOf({ start, end }: Range, max: number): bigint {
+  const min = Number(end - start) / 1e6 / (max - 1);
+  return BigInt(STEPS_MS.find((step) => step >= min) ?? Math.ceil(min / 864e5) * 864e5) * MS;
 }

@@ -1,10 +1,10 @@
-// Records as the node answers them, and how a long result is fetched page by page.
+// The types of query responses, and pagination of long results.
 
-import { ask } from "../api";
-import type { Explained } from "./explain";
+import { lokiRequest } from "../api";
+import type { QueryExplanation } from "./explain";
 import type { Range } from "./range";
 
-/** The most that a node answers at once. */
+/** The maximum number of records in one response. */
 export const PAGE_MAX = 5000;
 
 export type Labels = Record<string, string>;
@@ -13,7 +13,7 @@ export interface Line {
   at: bigint;
   text: string;
   stream: Labels;
-  /** Its metadata, and what the stages of the query found. */
+  /** The structured metadata and the fields extracted by the query. */
   fields: Labels;
 }
 
@@ -27,17 +27,17 @@ export interface Series {
   values: [number, string][];
 }
 
-export interface Cost {
+export interface QueryStats {
   stats: { summary: { execTime: number; totalBytesProcessed: number; totalLinesProcessed: number } };
-  explain?: Explained;
+  explain?: QueryExplanation;
 }
 
 export interface Result<T> {
-  data: Cost & { result: T[] };
+  data: QueryStats & { result: T[] };
 }
 
-/** What is searched. */
-export interface Question {
+/** The parameters of a search. */
+export interface SearchRequest {
   query: string;
   range: Range;
   oldestFirst: boolean;
@@ -56,24 +56,25 @@ export const linesOf = (streams: Stream[]): Line[] =>
 
 const content = ({ text, stream, fields }: Line) => JSON.stringify([stream, fields, text]);
 
-/** Names a line in an address: its time and a hash of its stream and text. */
+/** Identifies a line in a URL by its timestamp and a hash of its stream and text. */
 export function idOf({ at, stream, text }: Line): string {
   let hash = 0;
-  for (const letter of JSON.stringify(stream) + text) hash = (Math.imul(hash, 31) + (letter.codePointAt(0) ?? 0)) >>> 0;
+  for (const character of JSON.stringify(stream) + text)
+    hash = (Math.imul(hash, 31) + (character.codePointAt(0) ?? 0)) >>> 0;
   return `${at}-${hash.toString(36)}`;
 }
 
-/** The lines that are not among those known. Equal lines count one by one. */
+/** Removes the `known` lines. Each known line cancels only one identical line. */
 export function without(lines: Line[], known: Line[]): Line[] {
   const [left, times] = [Map.groupBy(known, (line) => line.at + content(line)), new Set(known.map(({ at }) => at))];
   return lines.filter((line) => !(times.has(line.at) && left.get(line.at + content(line))?.pop()));
 }
 
 export async function fetchLines(
-  { query, range, oldestFirst, explain }: Question,
+  { query, range, oldestFirst, explain }: SearchRequest,
   limit: number,
   signal: AbortSignal,
-): Promise<{ lines: Line[]; cost: Cost }> {
+): Promise<{ lines: Line[]; queryStats: QueryStats }> {
   const parameters = {
     query,
     ...range,
@@ -81,37 +82,37 @@ export async function fetchLines(
     direction: oldestFirst ? "forward" : "backward",
     explain: String(Boolean(explain)),
   };
-  const { result, ...cost } = (await ask<Result<Stream>>("query_range", parameters, signal)).data;
+  const { result, ...queryStats } = (await lokiRequest<Result<Stream>>("query_range", parameters, signal)).data;
   return {
     lines: linesOf(result).sort((one, other) => Number(oldestFirst ? one.at - other.at : other.at - one.at)),
-    cost,
+    queryStats,
   };
 }
 
-/** A page may end among lines of the same time. So the next one begins at that time and drops those that are known. */
+/** A page can end between lines with the same timestamp. So the next page starts at that timestamp and drops the duplicates. */
 export class Pager {
-  /** What is not fetched yet; undefined at the end. */
+  /** The range that remains to be fetched, or undefined at the end. */
   rest?: Range;
-  /** That of the first page. */
-  cost?: Cost;
-  /** Whether lines may be missing, since a whole page had one time. */
+  /** The statistics of the first page. */
+  queryStats?: QueryStats;
+  /** Whether lines may be missing because a whole page had the same timestamp. */
   skipped = false;
-  private edge: Line[] = [];
+  private boundary: Line[] = [];
 
-  constructor(private readonly question: Question) {
-    this.rest = question.range;
+  constructor(private readonly search: SearchRequest) {
+    this.rest = search.range;
   }
 
   async next(limit: number, signal: AbortSignal): Promise<Line[]> {
     const range = this.rest;
     if (!range) return [];
-    const { lines, cost } = await fetchLines({ ...this.question, range }, limit, signal);
-    const [fresh, last] = [without(lines, this.edge), lines.at(-1)?.at ?? 0n];
-    this.cost ??= cost;
-    this.edge = lines.filter(({ at }) => at === last);
-    const past = this.edge.length === PAGE_MAX ? 1n : 0n;
+    const { lines, queryStats } = await fetchLines({ ...this.search, range }, limit, signal);
+    const [fresh, last] = [without(lines, this.boundary), lines.at(-1)?.at ?? 0n];
+    this.queryStats ??= queryStats;
+    this.boundary = lines.filter(({ at }) => at === last);
+    const past = this.boundary.length === PAGE_MAX ? 1n : 0n;
     this.skipped ||= past > 0n;
-    const rest = this.question.oldestFirst ? { ...range, start: last + past } : { ...range, end: last + 1n - past };
+    const rest = this.search.oldestFirst ? { ...range, start: last + past } : { ...range, end: last + 1n - past };
     this.rest = lines.length < limit || rest.start >= rest.end ? undefined : rest;
     return fresh;
   }

@@ -1,50 +1,50 @@
-// One line in a list: time, level, columns and text.
+// One row of the line list: time, level, columns and text.
 
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { bytes } from "../format";
-import { millis, stamp, type Zone } from "../time";
+import { millis, formatTime, type Zone } from "../time";
 import type { Line } from "./records";
-import { beginning, brief, visible } from "./text";
+import { truncate, brief, visible } from "./text";
 
 const SHOWN_MAX = 2048;
 
-/** From the bottom of a bar to its top. */
+/** In stacking order, from the bottom of a histogram bar. */
 export const LEVELS = ["fatal", "critical", "error", "warn", "info", "debug", "trace", "unknown"];
 
-/** Senders may name any level; only these have a colour. */
+/** Maps any level to one of LEVELS, which are the only ones with a colour. */
 export const knownLevel = (level = ""): string =>
   LEVELS.includes(level.toLowerCase()) ? level.toLowerCase() : "unknown";
 
 export const valueOf = ({ fields, stream }: Line, name: string): string =>
   [fields, stream].find((labels) => Object.hasOwn(labels, name))?.[name] ?? "";
 
-/** The columns that an address names. A comma alone stands for none. */
-export const columnsOf = (named = "service_name"): string[] => named.split(",").filter(Boolean);
+/** Parses the `columns` URL parameter. A single comma means no columns. */
+export const columnsOf = (parameter = "service_name"): string[] => parameter.split(",").filter(Boolean);
 
-function Long({ text }: { text: string }) {
-  const [whole, setWhole] = useState(false);
-  if (whole) return <>{visible(text, true)}</>;
-  // A link that is cut would lead elsewhere.
+function LongText({ text }: { text: string }) {
+  const [expanded, setExpanded] = useState(false);
+  if (expanded) return <>{visible(text, true)}</>;
+  // Do not render links, because a truncated URL would point elsewhere.
   return (
     <>
-      {visible(beginning(text, SHOWN_MAX))}
-      <button onClick={() => setWhole(true)}>show all {bytes(new TextEncoder().encode(text).length)}</button>
+      {visible(truncate(text, SHOWN_MAX))}
+      <button onClick={() => setExpanded(true)}>show all {bytes(new TextEncoder().encode(text).length)}</button>
     </>
   );
 }
 
-/** A function and no component: there may be 100,000 of them. */
+/** A plain function rather than a component, because there can be 100,000 rows. */
 export function row(line: Line, key: number, columns: string[], zone: Zone, marked: boolean): VNode {
   const level = knownLevel(valueOf(line, "detected_level"));
   return (
     <div key={key} class={marked ? "line open" : "line"} tabIndex={-1}>
-      <time>{stamp(millis(line.at), zone)}</time>
+      <time>{formatTime(millis(line.at), zone)}</time>
       <b class={`level-${level}`}>{level === "unknown" ? "" : level}</b>
       {columns.map((name) => (
         <i title={name}>{brief(valueOf(line, name))}</i>
       ))}
-      <samp>{line.text.length > SHOWN_MAX ? <Long text={line.text} /> : visible(line.text, true)}</samp>
+      <samp>{line.text.length > SHOWN_MAX ? <LongText text={line.text} /> : visible(line.text, true)}</samp>
     </div>
   );
 }

@@ -1,39 +1,39 @@
-// A live tail, the newest line at the bottom. While it is paused nothing in the list moves.
+// The live tail, with the newest line at the bottom. The list does not change while paused.
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { address, go } from "../address";
-import { counted, number } from "../format";
+import { pluralize, number } from "../format";
 import { Store, useStore } from "../store";
 import { useKeys } from "../ui/keys";
 import { follow } from "./follow";
 import { appended, type Block, Lines, newest } from "./lines";
-import type { Line, Question } from "./records";
+import type { Line, SearchRequest } from "./records";
 
-/** Lines that are shown, and that wait in a pause. */
+/** The maximum number of lines shown, and of lines buffered while paused. */
 const KEPT_MAX = 5000;
-const DRAW_MS = 60;
-/** Screen readers hear a count so often, and no line. */
+const RENDER_MS = 60;
+/** The interval at which screen readers announce the count of new lines. The lines themselves are not announced. */
 const ANNOUNCE_MS = 5000;
 
-/** The lines that are shown, and those that wait. */
+/** The displayed lines and the buffered ones. */
 class Backlog extends Store<Block[]> {
   paused = false;
   waiting: Line[] = [];
   dropped = 0;
   unannounced = 0;
-  private drawing = 0;
+  private renderTimer = 0;
 
   add(lines: Line[]): void {
     this.waiting.push(...lines);
     this.dropped += this.waiting.splice(0, Math.max(this.waiting.length - KEPT_MAX, 0)).length;
     this.unannounced += lines.length;
-    if (this.drawing) return;
-    // The first lines are drawn at once, those that follow closely together.
+    if (this.renderTimer) return;
+    // Render the first lines immediately, and batch those that follow shortly after.
     this.show(this.paused);
-    this.drawing = window.setTimeout(() => {
-      this.drawing = 0;
+    this.renderTimer = window.setTimeout(() => {
+      this.renderTimer = 0;
       this.show(this.paused);
-    }, DRAW_MS);
+    }, RENDER_MS);
   }
 
   show(paused: boolean): void {
@@ -53,25 +53,26 @@ function Announcer({ backlog }: { backlog: Backlog }) {
     return () => clearInterval(timer);
   }, []);
   return (
-    <span class="unseen" role="status">
-      {count > 0 && counted(count, "new line")}
+    <span class="visually-hidden" role="status">
+      {count > 0 && pluralize(count, "new line")}
     </span>
   );
 }
 
-export function Tail({ question, fail }: { question: Question; fail: (why: string) => void }) {
+export function Tail({ search, fail }: { search: SearchRequest; fail: (why: string) => void }) {
   const [backlog] = useState(() => new Backlog([]));
   const blocks = useStore(backlog);
-  const [{ why, broke }, setState] = useState({ why: "Connecting…", broke: false });
+  const [{ why, wasInterrupted }, setState] = useState({ why: "Connecting…", wasInterrupted: false });
   const box = useRef<HTMLDivElement>(null);
   const { paused, waiting, dropped } = backlog;
   useEffect(() => {
     const request = new AbortController();
-    const state = (why: string) => setState((before) => ({ why, broke: before.broke || !before.why }));
-    void follow(question, { lines: (lines) => backlog.add(lines), state, fail }, request.signal);
+    const state = (why: string) =>
+      setState((before) => ({ why, wasInterrupted: before.wasInterrupted || !before.why }));
+    void follow(search, { lines: (lines) => backlog.add(lines), state, fail }, request.signal);
     return () => request.abort();
   }, []);
-  // The list grows upwards from its end, where scrollTop is 0.
+  // The list is in reverse order, so scrollTop 0 is the bottom.
   useLayoutEffect(() => void (paused || box.current?.scrollTo(0, 0)), [paused]);
   const pause = () => backlog.paused || backlog.show(true);
   const resume = () => {
@@ -84,12 +85,14 @@ export function Tail({ question, fail }: { question: Question; fail: (why: strin
       <div class={paused ? "bar paused" : "bar"}>
         <button onClick={paused ? resume : pause}>
           {paused
-            ? `Paused, ${counted(waiting.length + dropped, "new line")}${dropped ? `, ${number(dropped)} dropped` : ""}, resume (End)`
+            ? `Paused, ${pluralize(waiting.length + dropped, "new line")}${dropped ? `, ${number(dropped)} dropped` : ""}, resume (End)`
             : "Pause (Space)"}
         </button>
         <span class={why ? "warn" : ""}>{why || (paused ? "" : "Following")}</span>
-        {broke && !why && (
-          <span class="warn">The connection broke. Lines of that time may be missing here; a search finds them.</span>
+        {wasInterrupted && !why && (
+          <span class="warn">
+            The connection was interrupted, so some lines may be missing here. Run a search to see them.
+          </span>
         )}
         <Announcer backlog={backlog} />
       </div>

@@ -1,11 +1,11 @@
-// The text of a record. It stays text: controls become signs, of ANSI only colours count, and links show their whole address.
+// Renders log text safely. Control characters are escaped, only ANSI colours are applied, and links show their full URL.
 
 import type { ComponentChild } from "preact";
 
 const SPECIAL =
   /\x1b\[([\d;]{0,64})m|(https?:\/\/[!#-&(-;=?-[\]_a-z~]*[\w/=#])|[\0-\x08\x0b-\x1f\x7f-\x9f\xad\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
 
-/** The colour after a sequence of SGR codes, from 0 to 7. Those of larger palettes are left out: they may be unreadable. */
+/** Returns the colour (0 to 7) after a sequence of SGR codes. Ignores extended palettes, which may be unreadable. */
 function colourAfter(colour: number, sequence: string): number {
   const codes = sequence.split(";").map(Number);
   for (let code = codes.shift(); code !== undefined; code = codes.shift()) {
@@ -16,18 +16,18 @@ function colourAfter(colour: number, sequence: string): number {
   return colour;
 }
 
-/** The character itself stays in the page, unseen and without effect, so a selection copies it. */
-function sign(letter: string): ComponentChild {
-  const code = letter.charCodeAt(0);
+/** Shows a control character as an escape. The character stays in the DOM, hidden and inert, so that a selection copies it. */
+function controlCharacter(character: string): ComponentChild {
+  const code = character.charCodeAt(0);
   const hex = code.toString(16).toUpperCase();
   return (
-    <span class="sign" data-sign={code < 0x100 ? `\\x${hex.padStart(2, "0")}` : `U+${hex.padStart(4, "0")}`}>
-      {letter}
+    <span class="control-char" data-escape={code < 0x100 ? `\\x${hex.padStart(2, "0")}` : `U+${hex.padStart(4, "0")}`}>
+      {character}
     </span>
   );
 }
 
-/** `links` is false within a button or a link. */
+/** Renders text. `links` must be false inside a button or link. */
 export function visible(text: string, links = false): ComponentChild[] {
   const parts: ComponentChild[] = [];
   let [done, colour] = [0, 0];
@@ -37,7 +37,7 @@ export function visible(text: string, links = false): ComponentChild[] {
     plain(text.slice(done, index));
     done = index + found.length;
     if (sequence !== undefined) colour = colourAfter(colour, sequence);
-    else if (!url) parts.push(sign(found));
+    else if (!url) parts.push(controlCharacter(found));
     else if (links)
       parts.push(
         <a href={url} target="_blank" rel="noopener noreferrer">
@@ -50,9 +50,9 @@ export function visible(text: string, links = false): ComponentChild[] {
   return parts;
 }
 
-/** The beginning of a text, not cut within a character. */
-export const beginning = (text: string, most: number): string =>
-  text.length > most ? text.slice(0, most).replace(/[\ud800-\udbff]$/, "") : text;
+/** Truncates text without splitting a surrogate pair. */
+export const truncate = (text: string, max: number): string =>
+  text.length > max ? text.slice(0, max).replace(/[\ud800-\udbff]$/, "") : text;
 
-/** A value where there is room for one line. */
-export const brief = (text: string): ComponentChild[] => visible(text.length > 200 ? `${beginning(text, 200)}…` : text);
+/** Renders a value, truncated for display on one line. */
+export const brief = (text: string): ComponentChild[] => visible(text.length > 200 ? `${truncate(text, 200)}…` : text);

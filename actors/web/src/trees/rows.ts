@@ -1,10 +1,10 @@
-// The trees of all nodes as one table: a row for each name of an actor, a cell for each node.
+// Merges the supervision trees of all nodes into one table, with a row per actor name and a cell per node.
 
-import { age, byName, counted, number } from "../format";
+import { age, byName, pluralize, number } from "../format";
 import type { Node } from "../live/model";
 import type { Actor } from "../live/wire";
 
-/** A cell is marked for so long after a failure. */
+/** How long a cell stays highlighted after a failure. */
 const MARKED_MS = 10_000;
 
 export type Sort = "name" | "mailbox" | "restarts";
@@ -12,7 +12,7 @@ export type Sort = "name" | "mailbox" | "restarts";
 export interface Branch {
   name: string;
   children: Branch[];
-  /** How many rows are below it. */
+  /** The number of descendants. */
   size: number;
 }
 
@@ -28,46 +28,46 @@ export interface Row {
   depth: number;
   /** Undefined for a leaf. */
   open?: boolean;
-  folded: number;
+  hidden: number;
   cells: Cell[];
 }
 
-/** The order is fixed here and not with each update, so no row moves by itself. */
+/** Builds the sorted tree. It is not re-sorted on every update, so rows do not move unexpectedly. */
 export function branches(nodes: Node[], sort: Sort): Branch[] {
   const parents = new Map<string, string | null>();
   for (const node of nodes) node.actors.forEach((actor, name) => parents.set(name, actor.parent));
   const below = Map.groupBy(parents.keys(), (name) =>
     parents.has(parents.get(name) ?? "") ? parents.get(name) : null,
   );
-  const grow = (parent: string | null): (Branch & { weight: number })[] =>
+  const build = (parent: string | null): (Branch & { weight: number })[] =>
     (below.get(parent) ?? [])
       .map((name) => {
-        const children = grow(name);
+        const children = build(name);
         const own = sort === "name" ? [] : nodes.map((node) => node.actors.get(name)?.[sort] ?? 0);
         const weight = Math.max(0, ...own, children[0]?.weight ?? 0);
         return { name, children, weight, size: children.reduce((all, child) => all + child.size + 1, 0) };
       })
       .sort((one, other) => other.weight - one.weight || byName(one.name, other.name));
-  return grow(null);
+  return build(null);
 }
 
-/** The names of actors that should run and do not, and of those that have failed; one entry for each node. */
-export function troubled(nodes: Node[]): Record<"not running" | "restarted", string[]> {
-  const idle: string[] = [];
-  for (const node of nodes.filter((node) => !node.silent)) {
-    node.actors.forEach(({ state }, name) => state !== "running" && state !== "stopped" && idle.push(name));
+/** Returns the names of actors that should be running but are not, and of those that have failed, once per affected node. */
+export function problemActors(nodes: Node[]): Record<"not running" | "restarted", string[]> {
+  const notRunning: string[] = [];
+  for (const node of nodes.filter((node) => !node.unresponsive)) {
+    node.actors.forEach(({ state }, name) => state !== "running" && state !== "stopped" && notRunning.push(name));
   }
   return {
-    "not running": idle,
+    "not running": notRunning,
     restarted: nodes.flatMap((node) => [...node.failures.keys()].filter((name) => node.actors.has(name))),
   };
 }
 
 function note({ restarts, last_reason, mailbox, details, state }: Actor): string {
   const parts = [
-    restarts > 0 && counted(restarts, "restart"),
+    restarts > 0 && pluralize(restarts, "restart"),
     (restarts > 0 || state !== "running") && last_reason,
-    mailbox > 0 && `${number(mailbox)} waiting`,
+    mailbox > 0 && `${number(mailbox)} queued`,
     (details.role ?? details.link)?.toLowerCase(),
   ];
   return parts.filter(Boolean).join(" · ");
@@ -76,7 +76,7 @@ function note({ restarts, last_reason, mailbox, details, state }: Actor): string
 function cell(node: Node, name: string): Cell {
   const [actor, now] = [node.actors.get(name), node.status?.now_ms ?? 0];
   if (!actor) return { node: node.id, tone: "", state: "", note: "" };
-  if (node.silent) return { node: node.id, tone: "silent", state: `was ${actor.state}`, note: note(actor) };
+  if (node.unresponsive) return { node: node.id, tone: "unresponsive", state: `was ${actor.state}`, note: note(actor) };
   const failed = node.failures.get(name);
   const mark = failed === undefined ? "" : now - failed < MARKED_MS ? "marked" : "failed";
   return {
@@ -87,25 +87,25 @@ function cell(node: Node, name: string): Cell {
   };
 }
 
-export interface Sight {
-  /** Rows that a person has opened or closed. */
+export interface Visibility {
+  /** The rows that the user has expanded or collapsed. */
   opened: ReadonlyMap<string, boolean>;
-  /** Whether a row is shown, with its parents, although they are folded. */
-  standsOut: (name: string) => boolean;
-  /** Whether only such rows are asked for. */
-  narrowed: boolean;
+  /** Whether a row and its ancestors are shown even if they are collapsed. */
+  isPinned: (name: string) => boolean;
+  /** Whether to show only those rows. */
+  filtered: boolean;
 }
 
-export function rows(roots: Branch[], nodes: Node[], { opened, standsOut, narrowed }: Sight): Row[] {
+export function rows(roots: Branch[], nodes: Node[], { opened, isPinned, filtered }: Visibility): Row[] {
   const shown: Row[] = [];
-  const matters = (branch: Branch): boolean => standsOut(branch.name) || branch.children.some(matters);
+  const hasPinned = (branch: Branch): boolean => isPinned(branch.name) || branch.children.some(hasPinned);
   const add = ({ name, children, size }: Branch, depth: number) => {
-    const open = opened.get(name) ?? (depth === 0 && !narrowed);
-    const row = { name, depth, open: size ? open : undefined, folded: 0, cells: nodes.map((node) => cell(node, name)) };
+    const open = opened.get(name) ?? (depth === 0 && !filtered);
+    const row = { name, depth, open: size ? open : undefined, hidden: 0, cells: nodes.map((node) => cell(node, name)) };
     const after = shown.push(row);
-    children.filter((child) => open || matters(child)).forEach((child) => add(child, depth + 1));
-    if (!open) row.folded = size - (shown.length - after);
+    children.filter((child) => open || hasPinned(child)).forEach((child) => add(child, depth + 1));
+    if (!open) row.hidden = size - (shown.length - after);
   };
-  roots.filter((root) => !narrowed || matters(root)).forEach((root) => add(root, 0));
+  roots.filter((root) => !filtered || hasPinned(root)).forEach((root) => add(root, 0));
   return shown;
 }

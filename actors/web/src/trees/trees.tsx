@@ -2,16 +2,16 @@
 
 import { useMemo, useState } from "preact/hooks";
 import { address, go } from "../address";
-import { counted, sum } from "../format";
+import { pluralize, sum } from "../format";
 import type { Model } from "../live/model";
-import { NodeColumns } from "../live/watched";
+import { NodeColumns } from "../live/view";
 import { zone } from "../settings";
 import { Count, Filter } from "../ui/filter";
-import { moveInGrid, selects, useKeys } from "../ui/keys";
+import { moveInGrid, endsTextSelection, useKeys } from "../ui/keys";
 import { pure, sameData } from "../ui/pure";
 import { ActorPanel } from "./actor";
 import { History } from "./history";
-import { branches, type Row, rows, type Sort, troubled } from "./rows";
+import { branches, type Row, rows, type Sort, problemActors } from "./rows";
 
 interface RowProps {
   row: Row;
@@ -20,7 +20,7 @@ interface RowProps {
   setOpen: (name: string, open: boolean) => void;
 }
 
-const TreeRow = pure(({ row: { name, depth, open, folded, cells }, selected, setOpen }: RowProps) => {
+const TreeRow = pure(({ row: { name, depth, open, hidden, cells }, selected, setOpen }: RowProps) => {
   const pressed = (event: KeyboardEvent) => {
     if (open === undefined || event.altKey || event.key !== (open ? "ArrowLeft" : "ArrowRight")) return;
     event.preventDefault();
@@ -33,9 +33,9 @@ const TreeRow = pure(({ row: { name, depth, open, folded, cells }, selected, set
         tabIndex={-1}
         style={{ "--depth": depth }}
         onKeyDown={pressed}
-        onClick={(event) => selects(event) || setOpen(name, !open)}
+        onClick={(event) => endsTextSelection(event) || setOpen(name, !open)}
       >
-        {name.split("/").at(-1)} {folded > 0 && <span class="faint">+{folded}</span>}
+        {name.split("/").at(-1)} {hidden > 0 && <span class="faint">+{hidden}</span>}
       </div>
       {cells.map(({ node, tone, state, note }) => (
         <div
@@ -43,7 +43,7 @@ const TreeRow = pure(({ row: { name, depth, open, folded, cells }, selected, set
           tabIndex={-1}
           class={tone}
           aria-selected={node === selected}
-          onClick={(event) => state && !selects(event) && go({ node: String(node), actor: name })}
+          onClick={(event) => state && !endsTextSelection(event) && go({ node: String(node), actor: name })}
         >
           {state} <span>{note}</span>
         </div>
@@ -56,29 +56,29 @@ export function Trees({ model }: { model: Model }) {
   const { nodes } = model;
   const { filter = "", only, actor } = address.value;
   const node = nodes.find(({ id }) => String(id) === address.value.node);
-  // A new object sorts again, also by the same column.
+  // Wrapped in an object, so that choosing the same column sorts again.
   const [sort, setSort] = useState<{ by: Sort }>({ by: "name" });
-  // A new filter begins with everything folded.
-  const narrowing = `${filter}\n${only}`;
+  // Each new filter starts with all rows collapsed.
+  const filterKey = `${filter}\n${only}`;
   const [opened, setOpened] = useState<Record<string, ReadonlyMap<string, boolean>>>({});
   const setOpen = (name: string, open: boolean) =>
-    setOpened((all) => ({ ...all, [narrowing]: new Map(all[narrowing]).set(name, open) }));
-  const roots = useMemo(() => branches(nodes, sort.by), [model.shape, nodes.length, sort]);
-  const trouble = troubled(nodes);
-  const notable = new Set(Object.entries(trouble).flatMap(([kind, names]) => (!only || only === kind ? names : [])));
-  const [narrowed, sought] = [Boolean(filter || only), filter.trim().toLowerCase()];
-  const standsOut = (name: string) =>
-    narrowed ? name.includes(sought) && (!only || notable.has(name)) : notable.has(name) || name === actor;
-  const shown = rows(roots, nodes, { opened: opened[narrowing] ?? new Map(), standsOut, narrowed });
+    setOpened((all) => ({ ...all, [filterKey]: new Map(all[filterKey]).set(name, open) }));
+  const roots = useMemo(() => branches(nodes, sort.by), [model.treeVersion, nodes.length, sort]);
+  const problems = problemActors(nodes);
+  const notable = new Set(Object.entries(problems).flatMap(([kind, names]) => (!only || only === kind ? names : [])));
+  const [filtered, search] = [Boolean(filter || only), filter.trim().toLowerCase()];
+  const isPinned = (name: string) =>
+    filtered ? name.includes(search) && (!only || notable.has(name)) : notable.has(name) || name === actor;
+  const shown = rows(roots, nodes, { opened: opened[filterKey] ?? new Map(), isPinned, filtered });
   useKeys({ Escape: () => go({ node: "", actor: "" }) });
   return (
     <>
       <div class="bar">
         <Filter label="Filter actors" />
-        <Count only="not running" count={trouble["not running"].length} tone="bad" />
-        <Count only="restarted" count={trouble.restarted.length} tone="warn" />
+        <Count only="not running" count={problems["not running"].length} tone="bad" />
+        <Count only="restarted" count={problems.restarted.length} tone="warn" />
         <span class="faint grow">
-          {counted(sum(nodes.map(({ actors }) => actors.size)), "actor")} on {counted(nodes.length, "node")}
+          {pluralize(sum(nodes.map(({ actors }) => actors.size)), "actor")} on {pluralize(nodes.length, "node")}
         </span>
         <span class="faint">Sort by</span>
         {(["name", "mailbox", "restarts"] as const).map((by) => (
@@ -89,7 +89,7 @@ export function Trees({ model }: { model: Model }) {
       </div>
       <div class="split">
         <div
-          key={narrowing}
+          key={filterKey}
           role="treegrid"
           class="grid"
           aria-label="Supervision trees"
@@ -97,7 +97,7 @@ export function Trees({ model }: { model: Model }) {
           style={{ "--nodes": nodes.length }}
           onKeyDown={moveInGrid}
         >
-          <NodeColumns first={shown.length ? "actor" : "no actor fits"} nodes={nodes} />
+          <NodeColumns first={shown.length ? "actor" : "no matching actors"} nodes={nodes} />
           {shown.map((row) => (
             <TreeRow key={row.name} row={row} selected={row.name === actor ? node?.id : undefined} setOpen={setOpen} />
           ))}

@@ -1,26 +1,26 @@
-// Dialogs and menus, one at a time. The browser keeps the focus inside, closes on Escape and gives the focus back.
+// Modal dialogs and menus, one at a time. The browser traps focus, closes on Escape and restores focus.
 
 import type { ComponentChildren, FunctionComponent } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { messageOf } from "../api";
 import { Store, useStore } from "../store";
-import { notify, Trouble } from "./notice";
+import { notify, ErrorMessage } from "./notice";
 
-interface Shown {
+interface DialogState {
   title: string;
   Body: FunctionComponent;
-  /** A menu opens at this place. */
+  /** For a menu, the element to open below. */
   anchor?: DOMRect;
 }
 
-const shown = new Store<Shown | null>(null);
-const close = () => shown.set(null);
+const current = new Store<DialogState | null>(null);
+const close = () => current.set(null);
 
-export const show = (title: string, Body: FunctionComponent): void => shown.set({ title, Body });
+export const show = (title: string, Body: FunctionComponent): void => current.set({ title, Body });
 
-/** Opens links and buttons below the element of an event. */
+/** Opens a menu of links and buttons below the event's element. */
 export function menu(event: Event, title: string, items: ComponentChildren): void {
-  shown.set({ title, Body: () => <>{items}</>, anchor: (event.currentTarget as Element).getBoundingClientRect() });
+  current.set({ title, Body: () => <>{items}</>, anchor: (event.currentTarget as Element).getBoundingClientRect() });
 }
 
 function moveInMenu({ key, target }: KeyboardEvent): void {
@@ -29,31 +29,31 @@ function moveInMenu({ key, target }: KeyboardEvent): void {
 }
 
 export function Dialogs() {
-  const now = useStore(shown);
+  const open = useStore(current);
   const element = useRef<HTMLDialogElement>(null);
   useLayoutEffect(() => {
     const dialog = element.current;
-    if (!dialog || !now) return undefined;
+    if (!dialog || !open) return undefined;
     dialog.showModal();
-    const within = (at: number, room: number) => `${Math.max(Math.min(at, room - 4), 0)}px`;
-    dialog.style.left = now.anchor ? within(now.anchor.left, innerWidth - dialog.offsetWidth) : "";
-    dialog.style.top = now.anchor ? within(now.anchor.bottom, innerHeight - dialog.offsetHeight) : "";
+    const within = (at: number, limit: number) => `${Math.max(Math.min(at, limit - 4), 0)}px`;
+    dialog.style.left = open.anchor ? within(open.anchor.left, innerWidth - dialog.offsetWidth) : "";
+    dialog.style.top = open.anchor ? within(open.anchor.bottom, innerHeight - dialog.offsetHeight) : "";
     return () => dialog.close();
-  }, [now]);
-  const clicked = (event: Event) => (now?.anchor || event.target === element.current) && close();
+  }, [open]);
+  const clicked = (event: Event) => (open?.anchor || event.target === element.current) && close();
   return (
     <dialog
       ref={element}
-      class={now?.anchor && "menu"}
-      aria-label={now?.title}
+      class={open?.anchor && "menu"}
+      aria-label={open?.title}
       onCancel={close}
       onClick={clicked}
-      onKeyDown={now?.anchor && moveInMenu}
+      onKeyDown={open?.anchor && moveInMenu}
     >
-      {now && (
+      {open && (
         <div>
-          {!now.anchor && <h2>{now.title}</h2>}
-          <now.Body />
+          {!open.anchor && <h2>{open.title}</h2>}
+          <open.Body />
         </div>
       )}
     </dialog>
@@ -62,32 +62,32 @@ export function Dialogs() {
 
 interface ConfirmProps {
   verb: string;
-  /** Does it and says what was done. Absent where there is nothing to do. */
+  /** Performs the action and returns a success message. Undefined if the action is unavailable. */
   act?: () => Promise<string>;
 }
 
-/** The buttons of a question. Cancel has the focus, so Enter twice changes nothing. */
+/** The buttons of a confirmation dialog. Cancel has the focus, so pressing Enter twice changes nothing. */
 export function Confirm({ verb, act }: ConfirmProps) {
-  const [state, setState] = useState<{ busy?: boolean; trouble?: string }>({});
-  const carryOut = async () => {
-    const asked = shown.value;
+  const [state, setState] = useState<{ busy?: boolean; errorText?: string }>({});
+  const perform = async () => {
+    const dialog = current.value;
     setState({ busy: true });
     try {
       notify((await act?.()) ?? "");
-      if (shown.value === asked) close();
+      if (current.value === dialog) close();
     } catch (error) {
-      if (shown.value === asked) setState({ trouble: messageOf(error) });
+      if (current.value === dialog) setState({ errorText: messageOf(error) });
       else notify(messageOf(error));
     }
   };
   return (
     <>
-      <Trouble why={state.trouble} />
+      <ErrorMessage why={state.errorText} />
       <div class="buttons">
         <button autofocus onClick={close}>
           {state.busy ? "Close" : "Cancel"}
         </button>
-        <button class="danger" disabled={!act || state.busy} onClick={carryOut}>
+        <button class="danger" disabled={!act || state.busy} onClick={perform}>
           {verb}
         </button>
       </div>

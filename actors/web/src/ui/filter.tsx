@@ -1,4 +1,4 @@
-// The filter field of the trees and of the cluster, and the counts beside it.
+// The filter field of the trees and cluster views, and the counts next to it.
 
 import { address, href, Link, replace } from "../address";
 
@@ -12,7 +12,7 @@ export const Filter = ({ label }: { label: string }) => (
   />
 );
 
-/** A count that narrows the view to what it counts, and widens it again. */
+/** A count that toggles filtering the view to the items that it counts. */
 export function Count({ only, count, tone }: { only: string; count: number; tone: string }) {
   const current = address.value.only === only;
   return (

@@ -1,12 +1,12 @@
-// Keys: those of a whole view, and arrows within a grid.
+// Keyboard handling: view-wide shortcuts and arrow navigation in grids.
 
 import { useLayoutEffect } from "preact/hooks";
 
-/** Keys act outside fields and dialogs alone. */
+/** Registers shortcuts. They are ignored inside form fields and dialogs. */
 export function useKeys(keys: Record<string, (() => void) | undefined>): void {
   useLayoutEffect(() => {
     const pressed = (event: KeyboardEvent) => {
-      // AltGr, which many keyboards need for brackets, counts as Ctrl and Alt.
+      // AltGr, which many keyboards need for brackets, is reported as Ctrl+Alt.
       const isShortcut = event.metaKey || (event.ctrlKey && !event.altKey) || (event.altKey && /^\w+$/.test(event.key));
       const owners = `input, textarea, select, dialog${event.key === " " ? ", button, summary" : ""}`;
       const act = keys[event.key];
@@ -19,11 +19,11 @@ export function useKeys(keys: Record<string, (() => void) | undefined>): void {
   });
 }
 
-/** Whether a click only ended a selection of text. */
-export const selects = (event: MouseEvent): boolean =>
+/** Returns true if the click only finished a text selection. */
+export const endsTextSelection = (event: MouseEvent): boolean =>
   event.detail > 0 && !getSelection()?.isCollapsed && !!getSelection()?.containsNode(event.target as Node, true);
 
-/** Moves the focus among the cells of a grid. Enter clicks the cell. */
+/** Moves the focus between the cells of a grid. Enter clicks the cell. */
 export function moveInGrid(event: KeyboardEvent): void {
   if (event.altKey || event.defaultPrevented) return;
   const cell = event.target as HTMLElement;

@@ -1,15 +1,15 @@
-// Short messages: what was done, and what went wrong.
+// Notifications and error messages.
 
 import { Store, useStore } from "../store";
 
 const SHOWN_MS = 5000;
 const notice = new Store("");
-let ends = 0;
+let hideTimer = 0;
 
 export function notify(text: string): void {
   notice.set(text);
-  clearTimeout(ends);
-  ends = window.setTimeout(() => notice.set(""), SHOWN_MS);
+  clearTimeout(hideTimer);
+  hideTimer = window.setTimeout(() => notice.set(""), SHOWN_MS);
 }
 
 export const Notices = () => (
@@ -18,26 +18,26 @@ export const Notices = () => (
   </p>
 );
 
-export const Trouble = ({ why }: { why?: string }) =>
+export const ErrorMessage = ({ why }: { why?: string }) =>
   why ? (
-    <p class="trouble" role="alert">
+    <p class="error" role="alert">
       {why}
     </p>
   ) : null;
 
-/** Plain HTTP beyond localhost has no `navigator.clipboard`. */
+/** Copies to the clipboard. Needs a fallback, because plain HTTP outside localhost has no `navigator.clipboard`. */
 export function copy(text: string): void {
   const put = (event: ClipboardEvent) => {
     event.clipboardData?.setData("text/plain", text);
     event.preventDefault();
   };
-  const tell = (copied: boolean) => notify(copied ? "Copied" : "The browser did not allow copying");
+  const report = (copied: boolean) => notify(copied ? "Copied" : "The browser did not allow copying");
   if (isSecureContext)
     return void navigator.clipboard.writeText(text).then(
-      () => tell(true),
-      () => tell(false),
+      () => report(true),
+      () => report(false),
     );
   addEventListener("copy", put);
-  tell(document.execCommand("copy"));
+  report(document.execCommand("copy"));
   removeEventListener("copy", put);
 }

@@ -1,17 +1,17 @@
-// A line that is open: its fields, ways to copy it, and the lines around it in its stream.
+// The details of an expanded line: its fields, copy options, and the surrounding lines of its stream.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { address } from "../address";
 import { zone } from "../settings";
-import { exact, millis, SECOND, stamp } from "../time";
-import { useAnswer } from "../ui/answer";
+import { formatRfc3339, millis, SECOND, formatTime } from "../time";
+import { useRequest } from "../ui/request";
 import { menu } from "../ui/dialog";
-import { copy, Trouble } from "../ui/notice";
+import { copy, ErrorMessage } from "../ui/notice";
 import { asLogql, type Field, quote, selector } from "./logql";
 import type { Range } from "./range";
 import { fetchLines, type Labels, type Line, PAGE_MAX } from "./records";
 import { columnsOf, row, valueOf } from "./row";
-import { beginning } from "./text";
+import { truncate } from "./text";
 import { Value } from "./value";
 
 const CONTEXT_LINES = 50;
@@ -22,19 +22,19 @@ const instant = ({ at }: Line): Range => ({ start: at, end: at + 1n });
 const from = (source: Field["source"], labels: Labels) =>
   Object.entries(labels).map(([name, value]) => ({ field: { name, source }, value }));
 
-/** The node parses the line, so the fields have the names that a filter needs. */
+/** Has the node parse the line, so that the field names are the ones that filters use. */
 async function parsedFields(line: Line, signal: AbortSignal) {
   const parser = /^\s*\{/.test(line.text) ? "json" : /\w=/.test(line.text) ? "logfmt" : undefined;
   if (!parser) return [];
-  const query = `${selector(line.stream)} |= ${quote(beginning(line.text, 1000))} | ${parser}`;
+  const query = `${selector(line.stream)} |= ${quote(truncate(line.text, 1000))} | ${parser}`;
   const { lines } = await fetchLines({ query, range: instant(line), oldestFirst: true }, 100, signal);
   const found = from(parser, lines.find(({ text }) => text === line.text)?.fields ?? {});
   return found.filter(({ field: { name } }) => !Object.hasOwn(line.fields, name) && !name.startsWith("__error"));
 }
 
-async function around(line: Line, count: number, signal: AbortSignal) {
+async function fetchContext(line: Line, count: number, signal: AbortSignal) {
   const own = selector(line.stream);
-  // A selector also finds streams that have further labels.
+  // A selector also matches streams that have additional labels.
   const fetch = async (range: Range, oldestFirst: boolean, limit: number) =>
     (await fetchLines({ query: own, range, oldestFirst }, limit, signal)).lines.filter(
       ({ stream }) => selector(stream) === own,
@@ -51,40 +51,40 @@ async function around(line: Line, count: number, signal: AbortSignal) {
       same.findIndex(({ text }) => text === line.text),
       0,
     );
-  return { lines: all.slice(Math.max(at - count, 0), at + count + 1), itself: all[at] };
+  return { lines: all.slice(Math.max(at - count, 0), at + count + 1), target: all[at] };
 }
 
 function Context({ line, count }: { line: Line; count: number }) {
-  const { value, trouble } = useAnswer((signal) => around(line, count, signal), [line, count]);
+  const { value, errorText } = useRequest((signal) => fetchContext(line, count, signal), [line, count]);
   const box = useRef<HTMLElement>(null);
   useLayoutEffect(() => {
-    const itself = box.current?.querySelector<HTMLElement>(".open");
-    if (box.current && itself) box.current.scrollTop = itself.offsetTop - box.current.clientHeight / 2;
+    const target = box.current?.querySelector<HTMLElement>(".open");
+    if (box.current && target) box.current.scrollTop = target.offsetTop - box.current.clientHeight / 2;
   }, [value]);
   return (
     <section class="context" aria-label="Context, oldest first" tabIndex={0} ref={box}>
-      <Trouble why={trouble} />
-      {value?.lines.map((one, at) => row(one, at, [], zone.value, one === value.itself))}
+      <ErrorMessage why={errorText} />
+      {value?.lines.map((one, at) => row(one, at, [], zone.value, one === value.target))}
     </section>
   );
 }
 
 const shell = (text: string) => `'${text.replace(/'/g, "'\\''")}'`;
 
-/** The command that asks the same in a terminal. */
+/** Returns the equivalent `millpond query` command. */
 export function command(query: string, { start, end }: Range): string {
   const { tenant } = address.value;
   const node = shell(new URL(".", location.href).href.slice(0, -1));
-  return `millpond query ${shell(query)} --from ${exact(start, "utc")} --to ${exact(end, "utc")} --node ${node}${tenant ? ` --tenant ${shell(tenant)}` : ""}`;
+  return `millpond query ${shell(query)} --from ${formatRfc3339(start, "utc")} --to ${formatRfc3339(end, "utc")} --node ${node}${tenant ? ` --tenant ${shell(tenant)}` : ""}`;
 }
 
-function offerCopies(event: Event, line: Line): void {
+function showCopyMenu(event: Event, line: Line): void {
   const { q = "", columns } = address.value;
   const cells = ["detected_level", ...columnsOf(columns)].map((name) => valueOf(line, name));
   const forms = {
     JSON: JSON.stringify({ timestamp: String(line.at), labels: line.stream, metadata: line.fields, line: line.text }),
-    "What is shown": [stamp(millis(line.at), zone.value), ...cells, line.text].join(" "),
-    "A millpond query command": command(asLogql(q), instant(line)),
+    "Displayed text": [formatTime(millis(line.at), zone.value), ...cells, line.text].join(" "),
+    "millpond query command": command(asLogql(q), instant(line)),
   };
   menu(
     event,
@@ -93,12 +93,12 @@ function offerCopies(event: Event, line: Line): void {
   );
 }
 
-export function Opened({ line }: { line: Line }) {
-  const { value: parsed = [], trouble } = useAnswer((signal) => parsedFields(line, signal), [line]);
+export function LineDetails({ line }: { line: Line }) {
+  const { value: parsed = [], errorText } = useRequest((signal) => parsedFields(line, signal), [line]);
   const [context, setContext] = useState({ line, count: 0 });
   const count = context.line === line ? context.count : 0;
   const box = useRef<HTMLDivElement>(null);
-  // A line that a link names may be far down.
+  // A linked line may be far down the list.
   useLayoutEffect(() => void box.current?.previousElementSibling?.scrollIntoView({ block: "nearest" }), [line]);
   const pressed = (event: KeyboardEvent) => {
     if (event.key !== "Escape") return;
@@ -113,10 +113,10 @@ export function Opened({ line }: { line: Line }) {
           {count ? "More context" : "Context"}
         </button>
         <button onClick={() => copy(line.text)}>Copy</button>
-        <button aria-haspopup="dialog" onClick={(event) => offerCopies(event, line)}>
+        <button aria-haspopup="dialog" onClick={(event) => showCopyMenu(event, line)}>
           Copy as…
         </button>
-        <span class="faint">{exact(line.at, zone.value)}</span>
+        <span class="faint">{formatRfc3339(line.at, zone.value)}</span>
       </div>
       {count > 0 && <Context line={line} count={count} />}
       <dl class="facts">
@@ -127,7 +127,7 @@ export function Opened({ line }: { line: Line }) {
           </dd>,
         ])}
       </dl>
-      <Trouble why={trouble} />
+      <ErrorMessage why={errorText} />
     </div>
   );
 }

@@ -1,4 +1,4 @@
-// Keeps a view of the cluster up to date, and says when it is not.
+// Connects a view to the live feed, and shows a warning while its data is stale.
 
 import type { FunctionComponent } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
@@ -6,7 +6,7 @@ import { Store, useStore } from "../store";
 import { Feed } from "./feed";
 import { Model, type Node } from "./model";
 
-export function Watched({ view: View }: { view: FunctionComponent<{ model: Model }> }) {
+export function LiveView({ view: View }: { view: FunctionComponent<{ model: Model }> }) {
   const [store] = useState(() => new Store(new Model()));
   const model = useStore(store);
   useLayoutEffect(() => {
@@ -18,9 +18,9 @@ export function Watched({ view: View }: { view: FunctionComponent<{ model: Model
   );
   return (
     <>
-      {model.trouble && (
-        <p class="trouble" role="alert">
-          Not live: this is the last known state. {model.trouble}
+      {model.errorText && (
+        <p class="error" role="alert">
+          Disconnected: showing the last known state. {model.errorText}
           {others.map((node) => [" ", <a href={`${node.member?.url}/${location.search}`}>{node.name}</a>])}
         </p>
       )}
@@ -29,13 +29,13 @@ export function Watched({ view: View }: { view: FunctionComponent<{ model: Model
   );
 }
 
-/** The first row of a grid with a column for each node. */
+/** The header row of a grid with one column per node. */
 export const NodeColumns = ({ first, nodes }: { first: string; nodes: Node[] }) => (
   <div role="row" class="head">
     <div role="columnheader">{first}</div>
     {nodes.map((node) => (
-      <div role="columnheader" title={node.silent}>
-        {node.name} {node.silent && <span class="bad">{node.lastSeen}</span>}
+      <div role="columnheader" title={node.unresponsive}>
+        {node.name} {node.unresponsive && <span class="bad">{node.lastSeen}</span>}
       </div>
     ))}
   </div>
