@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Starts the built binary, lets published clients send to it unmodified, over TLS and with a token, and finds every record with a query; then asks
-# what Grafana asks, and holds the LogQL parser to the grammar that Grafana publishes.
-# Needs python3 with venv and pip, node with npm, and the package registries; `cargo test` needs none of them.
+# Starts the built binary, sends to it from unmodified third-party clients over TLS with a token, and checks that a query finds every
+# record. Then replays Grafana's requests and compares the LogQL parser with Grafana's published grammar.
+# Requires python3 with venv and pip, node with npm, and access to the package registries. `cargo test` needs none of these.
 # Usage: tests/clients/run.sh [MILLPOND]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -57,7 +57,7 @@ authority = "tls/authority.pem"
 TOML
 url=https://127.0.0.1:$http
 export MILLPOND_AUTHORITY=$scratch/tls/authority.pem
-# Runs a client that believes the authority of the node. Package registries have another one.
+# Runs a client that trusts the node's CA. Not set globally, because the package registries use other CAs.
 believing() { SSL_CERT_FILE=$MILLPOND_AUTHORITY REQUESTS_CA_BUNDLE=$MILLPOND_AUTHORITY "$@"; }
 "$millpond" serve --config "$scratch/node-1.toml" > "$scratch/node.log" 2>&1 &
 node=$!
@@ -66,20 +66,20 @@ for _ in $(seq 300); do
     kill -0 "$node" 2>/dev/null || break
     sleep 0.1
 done
-if [[ -z ${ready:-} ]]; then echo "the node does not serve; its log:"; cat "$scratch/node.log"; exit 1; fi
+if [[ -z ${ready:-} ]]; then echo "the node did not become ready; its log:"; cat "$scratch/node.log"; exit 1; fi
 
 "$millpond" token create clients --role write,read --node "$url" --token-file "$scratch/data/admin.key" > "$scratch/token"
 export MILLPOND_TOKEN_FILE=$scratch/token
 token=$(cat "$scratch/token")
 
-expect() { # NAME SELECTOR: every record of a client, within 30 s
+expect() { # NAME SELECTOR: waits up to 30 s for all of a client's records
     local found=
     for _ in $(seq 60); do
         found=$("$millpond" query "$2" --node "$url" --raw --limit 5000 | grep -c "record" || true)
         if [[ $found == "$records" ]]; then echo "$1: $found of $records records found"; return; fi
         sleep 0.5
     done
-    echo "$1: $found of $records records found; the node's log ends:"
+    echo "$1: $found of $records records found; end of the node's log:"
     tail -n 30 "$scratch/node.log"
     exit 1
 }

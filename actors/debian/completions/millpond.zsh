@@ -1,4 +1,4 @@
 #compdef millpond
-# The installed binary writes its own completions, so they always fit it.
+# Generate the completions from the installed binary, so that they always match its version.
 eval "$(millpond completions zsh)"
 _millpond "$@"

@@ -1,7 +1,9 @@
-"""Asks a node what Grafana asks of Loki, in its order, and judges the answers as its data source does.
+"""Replays the requests that Grafana sends to Loki, in the same order, and checks the responses as its data source does.
 
-Health check, label browser, an Explore log query with its histogram and its statistics, a live tail over a WebSocket
-while records come in, then what Logs Drilldown asks: volume, labels, fields, values of a field, patterns. Usage: play.py URL TOKEN
+Covers the health check, the label browser, an Explore log query with its histogram and statistics, Logs Drilldown (volume,
+labels, fields, field values and patterns), and a live tail over a WebSocket while records arrive.
+
+Usage: play.py URL TOKEN
 """
 
 import asyncio
@@ -16,7 +18,7 @@ import urllib.request
 import websockets
 
 URL = sys.argv[1]
-# The data source has a field for a user and one for a password, which is the token.
+# The data source uses Basic authentication, with the token as the password.
 LOGIN = {"Authorization": "Basic " + base64.b64encode(f"grafana:{sys.argv[2]}".encode()).decode()}
 CATEGORIZE = {"X-Loki-Response-Encoding-Flags": "categorize-labels"}
 SECOND = 10**9
@@ -42,11 +44,11 @@ def refused(path, parameters):
     except urllib.error.HTTPError as error:
         assert error.headers.get_content_type() == "text/plain", error.headers
         return error.code, error.read().decode()
-    raise AssertionError(f"{path} {parameters} was not refused")
+    raise AssertionError(f"{path} {parameters} was not rejected")
 
 
 def push(records):
-    """Records are (time, level, line)."""
+    """Pushes records given as (time, level, line)."""
     values = [[str(at), line, {"trace_id": f"t{number}"}] for number, (at, _, line) in enumerate(records)]
     stream = {"stream": {"app": "checkout", "cluster": "eu"}, "values": values}
     body = json.dumps({"streams": [stream]}).encode()
@@ -98,7 +100,7 @@ def explore(span):
 
 
 def histogram(span):
-    # As Explore draws it: bars of records per level.
+    # Explore's histogram query: record counts per level.
     query = 'sum by (level, detected_level) (count_over_time({app="checkout"} |= "order"[10s]))'
     data = ask("query_range", {**span, "query": query, "step": "10000ms"}, form=True)["data"]
     assert data["resultType"] == "matrix"
@@ -156,7 +158,7 @@ def main():
     histogram(span)
     drilldown(span)
     asyncio.run(live_tail())
-    print("grafana: health, labels, explore, histogram, drilldown and tail are answered as Loki answers them")
+    print("grafana: health, labels, explore, histogram, drilldown and tail responses match Loki's")
 
 
 main()

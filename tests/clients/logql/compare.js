@@ -1,8 +1,8 @@
-// Compares what Millpond's LogQL parser accepts with the grammar that Grafana publishes: the hand-chosen expressions of
-// expressions.txt and many drawn ones. Every difference must be one that differences.json explains: by Millpond's error, or
-// by the expression, where "formatted" says that the grammar reads it as Millpond formats it, if need be without what a
-// pattern finds. Everything that is explained must occur, and formatting twice must change nothing.
-// Usage: node compare.js MILLPOND [DRAWN [SEED]]
+// Compares Millpond's LogQL parser with Grafana's published grammar, on the fixed expressions in expressions.txt and on many random ones.
+// Every disagreement must match a rule in differences.json, by Millpond's error or by the expression. If a rule sets "formatted", the
+// grammar must accept Millpond's formatted output; if that value is a pattern, its matches are removed first. Every rule must be used at
+// least once, and formatting must be idempotent.
+// Usage: node compare.js MILLPOND [RANDOM_COUNT [SEED]]
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { parser } from '@grafana/lezer-logql';
@@ -11,7 +11,7 @@ import { Draw } from './draw.js';
 const here = (name) => readFileSync(new URL(name, import.meta.url), 'utf8');
 const [millpond, drawn = '6000', seed = '5'] = process.argv.slice(2);
 if (!millpond) {
-  console.error('usage: node compare.js MILLPOND [DRAWN [SEED]]');
+  console.error('usage: node compare.js MILLPOND [RANDOM_COUNT [SEED]]');
   process.exit(2);
 }
 
@@ -21,18 +21,18 @@ function grammarAccepts(text) {
   return accepted;
 }
 
-/** For each expression its formatted form, or the error. */
+/** Returns the formatted form or the error for each expression. */
 function read(expressions) {
   const input = expressions.map((text) => `${JSON.stringify(text)}\n`).join('');
   const ran = spawnSync(millpond, ['fmt', '--json'], { input, encoding: 'utf8', maxBuffer: 1 << 28 });
   const lines = (ran.stdout ?? '').trimEnd().split('\n');
   if (ran.error || lines.length !== expressions.length) {
-    throw new Error(`${millpond} fmt answered ${lines.length} of ${expressions.length} lines: ${ran.error ?? ran.stderr}`);
+    throw new Error(`${millpond} fmt returned ${lines.length} of ${expressions.length} lines: ${ran.error ?? ran.stderr}`);
   }
   return lines.map((line) => JSON.parse(line));
 }
 
-/** Whether the grammar reads the formatted expression, where the rule says that it must. */
+/** Returns true unless the rule requires the grammar to accept the formatted expression and it does not. */
 function explains({ formatted: must }, formatted) {
   if (!must) return true;
   return grammarAccepts(must === true ? formatted : formatted.replaceAll(new RegExp(must, 'gu'), ''));
@@ -57,7 +57,7 @@ expressions.forEach((text, at) => {
   if (formatted !== undefined) {
     const twice = again[formattedAt];
     formattedAt += 1;
-    if (twice.formatted !== formatted) unexplained.push(`formatted twice: ${text}\n  ${formatted}\n  ${twice.formatted ?? twice.error}`);
+    if (twice.formatted !== formatted) unexplained.push(`formatting is not idempotent: ${text}\n  ${formatted}\n  ${twice.formatted ?? twice.error}`);
   }
   if (theirs === (error === undefined)) {
     count[theirs ? 'both' : 'neither'] += 1;
@@ -71,13 +71,13 @@ expressions.forEach((text, at) => {
   else unexplained.push(`only ${theirs ? 'the grammar' : 'Millpond'} accepts: ${text}${error ? `\n  ${error}` : ''}`);
 });
 
-console.log(`${chosen.length} chosen and ${drawn} drawn, ${expressions.length} of them distinct: ${JSON.stringify(count)}`);
+console.log(`${chosen.length} fixed and ${drawn} random expressions, ${expressions.length} distinct: ${JSON.stringify(count)}`);
 for (const { name, accepts, seen } of rules) console.log(`  ${String(seen).padStart(5)} only ${accepts}: ${name}`);
-const idle = rules.filter(({ seen }) => seen === 0).map(({ name }) => `explained, but never seen: ${name}`);
-const lopsided = Math.min(count.both, count.neither) < expressions.length / 5 ? ['too few are accepted, or too few refused, to tell'] : [];
+const idle = rules.filter(({ seen }) => seen === 0).map(({ name }) => `unused rule in differences.json: ${name}`);
+const lopsided = Math.min(count.both, count.neither) < expressions.length / 5 ? ['inconclusive: too few expressions were accepted, or too few rejected'] : [];
 const failures = [...unexplained, ...idle, ...lopsided];
 for (const failure of failures.slice(0, 60)) console.log(failure);
 if (failures.length > 0) {
-  console.log(`${failures.length} findings`);
+  console.log(`${failures.length} failures`);
   process.exit(1);
 }

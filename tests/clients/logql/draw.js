@@ -1,6 +1,6 @@
-// Draws LogQL at random: expressions of every construct, and the same with a word lost, doubled, swapped or put in.
+// Generates random LogQL that covers every construct, optionally mutated by deleting, duplicating, swapping or inserting tokens.
 
-/** A generator of numbers in [0, 1) that gives the same for the same seed (mulberry32). */
+/** Returns a seeded generator of numbers in [0, 1) (mulberry32). */
 export function numbers(seed) {
   let state = seed >>> 0;
   return () => {
@@ -43,7 +43,7 @@ export class Draw {
     return list[this.below(list.length)];
   }
 
-  /** Words of an expression, and maybe an accident to them. */
+  /** Generates an expression, which may be mutated. */
   expression() {
     const words = this.chance(0.5) ? this.logs() : this.metric(3);
     return this.join(this.chance(0.55) ? words : this.accident(words));
@@ -184,7 +184,7 @@ export class Draw {
     }
   }
 
-  /** Series rather than a number. */
+  /** Generates an expression that evaluates to series, not a scalar. */
   series(depth) {
     switch (depth > 0 ? this.below(6) : this.below(2)) {
       case 0: return this.range();

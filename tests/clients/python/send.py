@@ -1,4 +1,4 @@
-"""Sends records through python-logging-loki as its documentation shows."""
+"""Sends records through python-logging-loki using its documented setup."""
 
 import logging
 import sys

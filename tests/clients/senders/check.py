@@ -1,4 +1,6 @@
-"""Starts a secured node and sends 200 records through each published client. Each must be found once, with its text, time, level and fields.
+"""Starts a secured node and sends 200 records through each third-party client.
+
+Every record must be found exactly once, with its text, time, level and fields.
 
 Usage: check.py MILLPOND [SENDER ..]
 """
@@ -50,20 +52,20 @@ SENDERS = {**libraries.SENDERS, **{name: partial(by_node, name) for name in OF_N
 
 
 def records_of(sender: str) -> list[Record]:
-    """No text names its level, so a level that is found has come beside it."""
+    """Generates records whose text does not mention the level, so a stored level must have come from the protocol."""
     start, levels = int(time.time() - 600) * 1000, ["debug", "info", "warn", "error"]
     fields = [{"order": str(at), "city": 'Zü"rich]'} for at in range(RECORDS)]
     return [Record(start + 125 * at, levels[at % 4], f"by {sender} #{at} {TEXTS[at % 3]}", fields[at]) for at in range(RECORDS)]
 
 
 def found(job: Job, sender: str) -> list[Record]:
-    # This one sends a text alone, so its documentation has the fields written into that as JSON.
+    # This client sends only a text, so its documentation recommends encoding the fields in it as JSON.
     stages = '| json | line_format "{{.message}}"' if sender == "splunk-handler" else ""
     asked = urlencode({"query": f'{{service_name=~".+"}} |= "by {sender} #" {stages}', "limit": 5000})
     request = Request(f"{job.url}/loki/api/v1/query_range?{asked}", headers={"Authorization": f"Bearer {job.token}"})
     records = []
     for stream in json.load(urlopen(request, context=ssl.create_default_context(cafile=job.authority)))["data"]["result"]:
-        # journald writes names in capitals, and winston puts them below `fields`.
+        # journald uppercases field names, and winston nests them under `fields`.
         has = {name.lower().removeprefix("fields_"): value for name, value in stream["stream"].items()}
         fields = {name: has.get(name) for name in job.records[0].fields}
         records += [Record(round(int(at) / 1000) / 1000, has["detected_level"], text, fields) for at, text in stream["values"]]
@@ -72,7 +74,7 @@ def found(job: Job, sender: str) -> list[Record]:
 
 def holds(job: Job, sender: str) -> bool:
     deadline = time.monotonic() + WITHIN_SECONDS
-    # A daemon runs until its records are there.
+    # Keep a daemon running until its records have arrived.
     with SENDERS[sender](job) or nullcontext():
         while len(found(job, sender)) < RECORDS and time.monotonic() < deadline:
             time.sleep(0.2)
@@ -97,7 +99,7 @@ def main(folder: Path, millpond: str, *chosen: str) -> bool:
     def run(words: str, check: bool = True) -> str:
         return subprocess.run([millpond, *words.split()], cwd=folder, check=check, capture_output=True, text=True).stdout.strip()
 
-    # It would go before the authority that a client is given.
+    # An inherited value would override the CA that is passed to a client.
     os.environ["REQUESTS_CA_BUNDLE"] = f"{folder}/tls/authority.pem"
     ports = configure(folder)
     url, deadline = f"https://{HOST}:{ports['http']}", time.monotonic() + WITHIN_SECONDS

@@ -1,6 +1,6 @@
-"""rsyslog, syslog-ng and systemd-journal-upload as Debian builds them, unpacked in the folder DAEMONS.
+"""Runs Debian's rsyslog, syslog-ng and systemd-journal-upload, extracted into the directory $DAEMONS.
 
-The two syslog daemons are handed the records on a port of their own, and pass them on.
+The two syslog daemons receive the records on their own port and forward them to the node.
 """
 
 import os
@@ -33,7 +33,7 @@ def connect(port: int) -> socket.socket:
             return socket.create_connection((HOST, port))
         except ConnectionRefusedError:
             time.sleep(0.1)
-    raise TimeoutError("the daemon does not listen")
+    raise TimeoutError("the daemon is not listening")
 
 
 @contextmanager
@@ -98,7 +98,7 @@ def syslog_ng(job: Job) -> Running:
 
 
 def journal_upload(job: Job) -> None:
-    """The records are written into a real journal file first."""
+    """Writes the records to a real journal file and uploads it."""
     export, journal = b"", job.folder / "shop.journal"
     for at, record in enumerate(job.records, 1):
         fields = {"__REALTIME_TIMESTAMP": record.ms * 1000, "__MONOTONIC_TIMESTAMP": at, "_BOOT_ID": "1" * 32, "PRIORITY": SEVERITIES[record.level]}

@@ -1,4 +1,4 @@
-"""What a sender is given: a secured node, and the records to send."""
+"""The input of a sender: how to reach a secured node, and the records to send."""
 
 import socket
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ _ports = count(randrange(12000, 30000))
 
 
 def free_port() -> int:
-    """One that is free for TCP and for UDP."""
+    """Returns a port that is free for both TCP and UDP."""
     while True:
         port = next(_ports)
         with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:

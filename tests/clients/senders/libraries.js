@@ -1,4 +1,4 @@
-// Published clients for Node, each used as its documentation shows. The job comes on standard input.
+// Third-party Node.js clients, each with its documented setup. Reads the job from standard input.
 
 const { once } = require("node:events");
 const { readFileSync } = require("node:fs");

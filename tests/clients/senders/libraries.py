@@ -1,4 +1,4 @@
-"""Published Python clients, each used as its documentation shows."""
+"""Third-party Python clients, each with its documented setup."""
 
 import json
 import logging
@@ -106,7 +106,7 @@ def graypy_udp(job: Job) -> None:
     handler = graypy.GELFUDPHandler(HOST, job.ports["gelf-udp"], gelf_chunker=graypy.handler.GELFWarningChunker(chunk_size=200))
     for record in job.records:
         handle(handler, record)
-        # Nothing slows a sender of datagrams down, and the system holds few of them.
+        # UDP has no backpressure and the receive buffer is small, so pace the datagrams.
         time.sleep(0.005)
     handler.close()
 

@@ -1,4 +1,4 @@
-//! Sends events through tracing-loki as its documentation shows, and ends when all are delivered.
+//! Sends events through tracing-loki using its documented setup, and exits once all are delivered.
 
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -6,9 +6,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let url = tracing_loki::url::Url::parse(&arguments.next().ok_or("an address is missing")?)?;
-    let count: usize = arguments.next().ok_or("a count is missing")?.parse()?;
-    let token = arguments.next().ok_or("a token is missing")?;
+    let url = tracing_loki::url::Url::parse(&arguments.next().ok_or("missing URL argument")?)?;
+    let count: usize = arguments.next().ok_or("missing count argument")?.parse()?;
+    let token = arguments.next().ok_or("missing token argument")?;
     let (layer, controller, task) = tracing_loki::builder()
         .label("service_name", "rust-client")?
         .http_header("Authorization", format!("Bearer {token}"))?
