@@ -1,15 +1,15 @@
-//! What a caller can do about an error. Every error of every room has a class; `actors` maps a class to an HTTP
-//! status and an exit code, once. This room does not know which errors exist.
+//! Error classes, which tell a caller how to react to an error. Every error type has a class, and `actors` maps classes to HTTP statuses
+//! and exit codes in one place. This module does not depend on any specific error.
 
 use serde::{Deserialize, Serialize};
 
-/// The three things an error can ask of its caller.
+/// The way that a caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Class {
-    /// The request may succeed if it is sent again, whole.
+    /// The request may succeed if it is sent again in full.
     Retry,
-    /// The request is wrong and will be refused again.
+    /// The request is invalid and would fail again.
     Refuse,
-    /// The node cannot go on with what it found; an operator must act.
+    /// The node cannot continue. An operator must intervene.
     Fatal,
 }

@@ -1,59 +1,60 @@
-//! What bytes are as text. UTF-8 stays as it is; what editors, shells and old systems write becomes it.
+//! Detects text encodings and converts input to UTF-8. Supports UTF-8, UTF-16 and Windows-1252.
 
 use bytes::Bytes;
 
 use crate::record::Text;
 
-/// How the text of a whole file is encoded.
+/// The text encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// UTF-8, or single bytes: told apart line by line.
+    /// UTF-8 or a single-byte encoding, decided for each line.
     Bytes,
-    /// UTF-16 with the low byte first, as Windows writes it.
+    /// Little-endian UTF-16, as Windows writes it.
     Utf16Little,
-    /// UTF-16 with the high byte first.
+    /// Big-endian UTF-16.
     Utf16Big,
 }
 
-/// What a file is that holds no text.
+/// The error for a file that is not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// It is of a kind that is known.
+    /// The file has a recognized binary format.
     #[error("this is {0}, not text")]
     Known(&'static str),
-    /// It holds too many bytes that no text has.
+    /// The file has too many control bytes.
     #[error("this is not text")]
     Binary,
 }
 
-/// First bytes of files that people send by mistake.
+/// The magic bytes of formats that users send by mistake.
 const KINDS: [(&[u8], &str); 16] = [
-    (b"PK\x03\x04", "a zip archive: unpack it first"),
-    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive: unpack it first"),
-    (b"Rar!", "a RAR archive: unpack it first"),
-    (b"\x04\x22\x4d\x18", "compressed with lz4: unpack it first"),
-    (b"\x1f\x9d", "compressed with compress: unpack it first"),
+    (b"PK\x03\x04", "a zip archive: extract it first"),
+    (b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive: extract it first"),
+    (b"Rar!", "a RAR archive: extract it first"),
+    (b"\x04\x22\x4d\x18", "compressed with lz4: decompress it first"),
+    (b"\x1f\x9d", "compressed with compress: decompress it first"),
     (b"\x1f\x8b", "compressed with gzip"),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd"),
     (b"\xfd7zXZ\0", "compressed with xz"),
     (b"BZh", "compressed with bzip2"),
-    (b"LPKSHHRH", "a journal of systemd: send what `journalctl --file FILE -o json` prints"),
-    (b"ElfFile\0", "an event log of Windows: export it as text first"),
+    (b"LPKSHHRH", "a systemd journal: send the output of `journalctl --file FILE -o json`"),
+    (b"ElfFile\0", "a Windows event log: export it as text first"),
     (b"SQLite format 3\0", "a SQLite database"),
     (b"PAR1", "a Parquet file"),
     (b"%PDF-", "a PDF document"),
-    (b"\x7fELF", "a program"),
+    (b"\x7fELF", "an executable"),
     (b"\x89PNG", "an image"),
 ];
-/// Bytes of a text that tell its encoding.
+/// The number of leading bytes used to detect the encoding.
 pub const SNIFFED_BYTES: usize = 4 << 10;
-/// Of so many bytes at the start of a text at most one is a control character; line ends, tabs, colours and gaps do not count.
+/// Text has at most one control character in this many leading bytes. Line endings, tabs, colour escapes and leading zero bytes do not
+/// count.
 const CONTROL_RATIO: usize = 20;
 
-/// What the first bytes of a file say that it is.
+/// Detects the encoding from the first bytes of a file.
 ///
 /// # Errors
-/// What it is, where it is no text.
+/// Fails if the file is not text.
 pub fn sniff(start: &[u8]) -> Result<Encoding, Unreadable> {
     if start.starts_with(b"\xff\xfe") {
         return Ok(Encoding::Utf16Little);
@@ -65,18 +66,18 @@ pub fn sniff(start: &[u8]) -> Result<Encoding, Unreadable> {
         return Err(Unreadable::Known(kind));
     }
     if start.get(257..262) == Some(b"ustar") {
-        return Err(Unreadable::Known("a tar archive: unpack it first"));
+        return Err(Unreadable::Known("a tar archive: extract it first"));
     }
     let pairs = start.chunks_exact(2);
     let (all, [high, low]) = (pairs.len(), [0, 1].map(|at| pairs.clone().filter(|pair| pair[at] == 0).count()));
-    // Most characters of a log are ASCII: every other byte is zero.
+    // Logs are mostly ASCII, so in UTF-16 every other byte is zero.
     if all > 1 && low * 10 >= all * 8 && high == 0 {
         return Ok(Encoding::Utf16Little);
     }
     if all > 1 && high * 10 >= all * 8 && low == 0 {
         return Ok(Encoding::Utf16Big);
     }
-    // A file that was cut to nothing while a service wrote to it begins with a gap.
+    // A file that was truncated while a service was writing to it starts with a run of zero bytes.
     let text = &start[start.iter().take_while(|byte| **byte == 0).count()..];
     let is_control = |byte: &&u8| **byte < b' ' && !b"\t\n\r\x08\x0b\x0c\x1b".contains(byte);
     let controls = text.iter().filter(is_control).count();
@@ -86,11 +87,11 @@ pub fn sniff(start: &[u8]) -> Result<Encoding, Unreadable> {
     Ok(Encoding::Bytes)
 }
 
-/// Turns pieces of a file into UTF-8, but for single bytes, which are looked at line by line.
+/// Converts the chunks of a file to UTF-8. Single-byte encodings pass through and are converted line by line later.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     encoding: Option<Encoding>,
-    /// What is not a whole character yet, or not enough to tell the encoding.
+    /// Buffered bytes: an incomplete character, or too few bytes to detect the encoding.
     held: Vec<u8>,
 }
 
@@ -105,7 +106,7 @@ impl Decoder {
                 return Bytes::new();
             }
             None => {
-                // The caller may read what is no text as such.
+                // The caller may choose to read a binary file as text.
                 let encoding = sniff(&piece[..piece.len().min(SNIFFED_BYTES)]).unwrap_or(Encoding::Bytes);
                 self.encoding = Some(encoding);
                 let mark =
@@ -129,8 +130,10 @@ impl Decoder {
     }
 }
 
-/// The bytes of a line as text. Where none of its characters above ASCII is UTF-8, they are of Windows-1252, which nearly all old
-/// systems of the West wrote; where only some are broken, the others are kept. The carriage return at its end is none of it.
+/// Decodes one line, without leading zero bytes or a trailing carriage return.
+///
+/// If no non-ASCII byte sequence is valid UTF-8, the line is decoded as Windows-1252, the most common legacy Western encoding. If only some
+/// are invalid, those are replaced and the rest are kept.
 pub(crate) fn text(bytes: &Bytes) -> Text {
     let gap = bytes.iter().take_while(|byte| **byte == 0).count();
     let bytes = bytes.slice(gap..bytes.len() - usize::from(bytes.len() > gap && bytes.ends_with(b"\r")));
@@ -145,7 +148,7 @@ pub(crate) fn text(bytes: &Bytes) -> Text {
     text.into()
 }
 
-/// A character of Windows-1252.
+/// Decodes a Windows-1252 byte.
 fn old(byte: u8) -> char {
     const HIGH: [char; 32] = [
         '€', '\u{fffd}', '‚', 'ƒ', '„', '…', '†', '‡', 'ˆ', '‰', 'Š', '‹', 'Œ', '\u{fffd}', 'Ž', '\u{fffd}',
@@ -178,16 +181,16 @@ mod tests {
     }
 
     #[test]
-    fn old_bytes_become_the_characters_that_they_were() {
+    fn lines_are_decoded_as_utf8_or_windows_1252() {
         let text = |bytes: &'static [u8]| text(&Bytes::from_static(bytes)).as_str().to_owned();
         assert_eq!(text(b"Gr\xf6\xdfe 5 \x80"), "Größe 5 €");
         assert_eq!(text("Größe".as_bytes()), "Größe");
-        assert_eq!(text(b"Gr\xc3\xb6\xc3"), "Grö\u{fffd}", "a text that was cut within a character");
+        assert_eq!(text(b"Gr\xc3\xb6\xc3"), "Grö\u{fffd}", "a line truncated within a character");
         assert_eq!(text(b"\0\0\0after a gap"), "after a gap");
     }
 
     #[test]
-    fn a_file_that_is_no_text_says_what_it_is() {
+    fn binary_files_are_detected_and_known_formats_are_named() {
         assert!(sniff(b"PK\x03\x04\x14").unwrap_err().to_string().contains("zip"));
         assert_eq!(sniff(&[7, 1, 2, 3, 0, 0, 5, 200]), Err(Unreadable::Binary));
         assert_eq!(sniff(&[0; 64]), Err(Unreadable::Binary));
@@ -200,7 +203,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn a_text_is_the_same_in_every_encoding_and_however_it_is_cut(text in "[ -~]{2}[ -~äß€😀]{0,40}", piece in 1_usize..9) {
+        fn text_decodes_the_same_in_every_encoding_and_chunk_size(text in "[ -~]{2}[ -~äß€😀]{0,40}", piece in 1_usize..9) {
             let marked = [&b"\xef\xbb\xbf"[..], text.as_bytes()].concat();
             prop_assert_eq!(&decoded(&marked, piece), &text);
             prop_assert_eq!(&decoded(&utf16(&text, b"\xff\xfe", u16::to_le_bytes), piece), &text);

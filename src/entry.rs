@@ -1,5 +1,4 @@
-//! The words of a replicated log, shared by the room that agrees on it (`consensus`) and the room that keeps it
-//! (`storage`), which do not know each other.
+//! The types of a replicated log. They are shared by `consensus` and `storage`, which do not depend on each other.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,211 +13,200 @@ use crate::versioned::{self, VersionedError};
 
 const MEMBERS_VERSION: u8 = 1;
 
-/// What an entry's payload is for.
+/// The type of a Raft entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// A command for the group's state; an empty payload is a leader's first, no-op entry.
+    /// A state machine command. An empty payload is the no-op entry of a new leader.
     Normal = 0,
-    /// A change of the group's configuration as older versions of raft made it; never proposed.
+    /// A single-step configuration change from older versions of raft. Never proposed.
     Configuration = 1,
-    /// A change of the group's configuration: the encoded [`Members`] that hold from this entry on, or no bytes where
-    /// a joint configuration is left.
+    /// A configuration change. The payload is the encoded [`Members`] that apply from this entry on, or empty to leave a joint
+    /// configuration.
     JointConfiguration = 2,
 }
 
-/// One entry of a group's log.
+/// An entry in a group's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position.
     pub index: Index,
     /// The term in which a leader proposed it.
     pub term: Term,
-    /// What the payload is for.
     pub kind: EntryKind,
-    /// The bytes that were proposed; a batch is encoded once and stays as it is.
+    /// The proposed bytes. A batch is encoded once and never re-encoded.
     pub payload: Bytes,
 }
 
-/// What a replica must not forget besides its entries.
+/// The Raft state that a replica must persist in addition to its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The latest term it has seen.
+    /// The latest term that the replica has seen.
     pub term: Term,
-    /// The replica it voted for in that term.
+    /// The replica that it voted for in that term.
     pub vote: Option<ReplicaId>,
-    /// The highest index it knows to be committed; a hint, it may lag.
+    /// The highest index known to be committed. This is only a hint and may lag.
     pub commit: Index,
 }
 
-/// The last entry that a log no longer holds: everything through it lives in a snapshot. Zero: nothing was trimmed.
+/// The index and term of a Raft entry, such as the last one that a snapshot covers. Zero means that nothing was trimmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// Its index.
     pub index: Index,
-    /// Its term.
     pub term: Term,
 }
 
-/// Who belongs to a group, as of one of its entries. Empty: nothing is known yet.
+/// A Raft group's membership as of one entry. Empty if it is not known yet.
 ///
-/// A group that goes from one set of voters to another is joint for a while: both sets must agree to everything.
+/// A group changes its voters through a joint configuration, in which every decision needs a majority of both the old and the new voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Who votes; of a joint group those it goes to.
+    /// The voters. In a joint configuration, the new voters.
     pub voters: BTreeSet<ReplicaId>,
-    /// The voters a joint group comes from; empty otherwise.
+    /// The old voters in a joint configuration. Empty otherwise.
     pub outgoing: BTreeSet<ReplicaId>,
-    /// Who only follows.
+    /// Non-voting replicas.
     pub learners: BTreeSet<ReplicaId>,
-    /// Those of `outgoing` that will only follow once it is left.
+    /// The members of `outgoing` that become learners when the joint configuration ends.
     pub learners_next: BTreeSet<ReplicaId>,
-    /// Whether a leader ends the joint configuration by itself as soon as it is applied.
+    /// Whether the leader leaves the joint configuration automatically once it is applied.
     pub auto_leave: bool,
 }
 
-/// Bytes that are not the members of a group.
+/// The error for bytes that are not a valid encoding of [`Members`].
 #[derive(Debug, thiserror::Error)]
-#[error("{bytes} bytes are not the members of a group: {what}")]
+#[error("invalid group membership ({bytes} bytes): {what}")]
 pub struct MembersError {
     /// The length of the input.
     pub bytes: usize,
-    /// What was found.
     pub what: &'static str,
-    /// The decoder's own words, if it had any.
     pub source: Option<rmp_serde::decode::Error>,
 }
 
 impl MembersError {
-    /// What the caller can do about it.
     pub fn class(&self) -> Class {
         Class::Fatal
     }
 }
 
 impl Members {
-    /// A group that is not under way to another one.
+    /// Creates a configuration that is not joint.
     pub fn of(voters: impl IntoIterator<Item = ReplicaId>, learners: impl IntoIterator<Item = ReplicaId>) -> Self {
         Self { voters: voters.into_iter().collect(), learners: learners.into_iter().collect(), ..Self::default() }
     }
 
-    /// Whether nothing is known.
+    /// Returns whether the membership is unknown.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether two sets of voters must agree.
+    /// Returns whether this is a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether a replica's vote counts.
+    /// Returns whether a replica is an old or new voter.
     pub fn votes(&self, id: ReplicaId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether a replica takes part, in whatever way.
+    /// Returns whether a replica is a voter or a learner.
     pub fn contains(&self, id: ReplicaId) -> bool {
         self.votes(id) || self.learners.contains(&id)
     }
 
-    /// Everybody who takes part.
+    /// Returns all voters and learners.
     pub fn all(&self) -> BTreeSet<ReplicaId> {
         self.voters.iter().chain(&self.outgoing).chain(&self.learners).copied().collect()
     }
 
-    /// Checks that these can be the members of a group, or nobody.
-    ///
-    /// # Errors
-    /// What is wrong with them.
+    /// Checks that this is a valid or empty configuration.
     pub fn check(&self) -> Result<(), &'static str> {
         let staged = |id: &ReplicaId| self.outgoing.contains(id) && !self.voters.contains(id);
         if self.is_empty() {
             Ok(())
         } else if self.voters.is_empty() {
-            Err("nobody votes")
+            Err("there are no voters")
         } else if self.all().contains(&ReplicaId(0)) {
             Err("a replica id is zero")
         } else if self.all().len() > limits::MEMBERS_MAX {
-            Err("there are too many")
+            Err("there are too many members")
         } else if self.learners.iter().any(|id| self.votes(*id)) {
-            Err("a replica votes and learns")
+            Err("a replica is both a voter and a learner")
         } else if !self.learners_next.iter().all(staged) {
-            Err("a replica is to learn that does not stop voting")
+            Err("a future learner is not an outgoing voter")
         } else if self.auto_leave && !self.is_joint() {
-            Err("there is no joint configuration to leave")
+            Err("auto-leave is set without a joint configuration")
         } else {
             Ok(())
         }
     }
 
-    /// One byte of version, then the MessagePack array of the fields.
+    /// Encodes a version byte followed by the fields as a MessagePack array.
     pub fn encode(&self) -> Bytes {
         versioned::encode(MEMBERS_VERSION, self).into()
     }
 
-    /// Reads what [`Members::encode`] wrote.
+    /// Decodes the output of [`Members::encode`].
     ///
     /// # Errors
-    /// For any other bytes, and for members that [`Members::check`] refuses.
+    /// Fails for any other bytes, and for a configuration that [`Members::check`] rejects.
     pub fn decode(input: &[u8]) -> Result<Self, MembersError> {
         let refuse = |what| MembersError { bytes: input.len(), what, source: None };
         if input.len() > limits::MEMBERS_BYTES_MAX {
             return Err(refuse("too many bytes"));
         }
         let members: Self = versioned::decode(MEMBERS_VERSION, input).map_err(|error| match error {
-            VersionedError::Version { found: None, .. } => refuse("there are none"),
+            VersionedError::Version { found: None, .. } => refuse("the input is empty"),
             VersionedError::Version { found: Some(_), .. } => refuse("unknown version"),
             VersionedError::Undecodable(source) => {
-                MembersError { source: Some(source), ..refuse("they cannot be decoded") }
+                MembersError { source: Some(source), ..refuse("the input cannot be decoded") }
             }
         })?;
         members.check().map_err(refuse)?;
-        // One group has one encoding: ids out of order, named twice or followed by something are no such encoding.
-        if members.encode() != input { Err(refuse("they are not as they are written")) } else { Ok(members) }
+        // The encoding must be canonical: no unsorted or duplicate ids and no trailing bytes.
+        if members.encode() != input { Err(refuse("the encoding is not canonical")) } else { Ok(members) }
     }
 }
 
-/// What a replica finds of its log when it starts.
+/// A replica's Raft state as recovered at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The hard state last persisted.
     pub hard_state: HardState,
-    /// Where the log was trimmed.
+    /// The last entry that was trimmed.
     pub trimmed: Position,
-    /// Every entry after `trimmed`, contiguous, in order.
+    /// All entries after `trimmed`, contiguous and in order.
     pub entries: Vec<Entry>,
 }
 
-/// What a manifest says of one sealed segment: enough to find it, to know it for whole and to skip it.
+/// A manifest's description of a sealed segment: enough to locate it, verify it, or skip it in a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SegmentMeta {
-    /// The offset of its first record.
+    /// The offset of the first record.
     pub from: Offset,
-    /// The offset of its last record; it holds all between.
+    /// The offset of the last record. The segment contains every offset in between.
     pub to: Offset,
-    /// Length of its file.
+    /// The file's length.
     pub bytes: u64,
-    /// xxh3-128 of its file.
+    /// The file's xxh3-128.
     pub hash: u128,
-    /// Sum of the digests of the records it decodes to: the same on every replica, whatever the bytes.
+    /// The sum of the records' digests. It is the same on every replica, even if the files differ.
     pub digest: u128,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub min_timestamp: i64,
-    /// The latest.
+    /// The latest timestamp.
     pub max_timestamp: i64,
-    /// Bytes of lines and metadata, as users sent them.
+    /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
 }
 
 impl SegmentMeta {
-    /// Its file's name within the folder of its shard.
+    /// Returns the file name within the shard's directory.
     pub fn name(&self) -> String {
         segment_name(self.from, self.to)
     }
 
-    /// What one segment of the records of all these says of itself, where each begins behind the one before. Nothing is known
-    /// of its file, whose length and hash are zero.
+    /// Returns the metadata of one segment with the records of all `segments`, or `None` if there are none or they are not contiguous. The
+    /// file length and hash are zero.
     pub fn joined<'s>(segments: impl IntoIterator<Item = &'s Self>) -> Option<Self> {
         let mut segments = segments.into_iter();
         let first = Self { bytes: 0, hash: 0, ..*segments.next()? };
@@ -235,14 +223,14 @@ impl SegmentMeta {
         })
     }
 
-    /// The offsets of its first and its last record.
+    /// Returns the offsets of the first and last record.
     pub fn offsets(&self) -> (Offset, Offset) {
         (self.from, self.to)
     }
 }
 
-/// Which of these segments, in the order of their offsets, hold exactly the records between two, both included; none where
-/// one reaches beyond.
+/// Returns the range of `segments`, which must be in offset order, that covers exactly the offsets `from..=to`. Returns `None` if those are
+/// not segment boundaries.
 pub fn segments_within<S>(
     segments: &[S],
     (from, to): (Offset, Offset),
@@ -254,35 +242,34 @@ pub fn segments_within<S>(
     fits.then_some(start..end)
 }
 
-/// The name of the file of a segment from the first offset to the last.
+/// Returns the file name of the segment with offsets `from..=to`.
 pub fn segment_name(from: Offset, to: Offset) -> String {
     format!("{:020}-{:020}.blocks", from.0, to.0)
 }
 
-/// The first and the last offset of the segment whose file has this name; none where it is no segment's.
+/// Parses the first and last offset from a segment's file name.
 pub fn segment_offsets(name: &str) -> Option<(Offset, Offset)> {
     let (from, to) = name.strip_suffix(".blocks")?.split_once('-')?;
     Some((Offset(from.parse().ok()?), Offset(to.parse().ok()?)))
 }
 
-/// The state of a shard as of one entry: what replaces the log through it.
+/// A shard's state as of one Raft entry. It replaces the Raft log up to that entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardSnapshot {
-    /// The shard.
     pub shard: ShardId,
-    /// The last entry it contains.
+    /// The last Raft entry in the snapshot.
     pub position: Position,
-    /// The lowest offset that retention has left: every record below it is gone.
+    /// The lowest retained offset. Retention has deleted all earlier records.
     pub first_offset: Offset,
-    /// The offset that the next record gets.
+    /// The offset of the next record.
     pub next_offset: Offset,
     /// Shard time, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// Every sealed segment, in order of offsets.
+    /// All sealed segments, in offset order.
     pub segments: Vec<SegmentMeta>,
-    /// The idempotency keys, oldest first, in pieces that only the shard reads.
+    /// The idempotency keys, oldest first, in chunks that only the shard decodes.
     pub keys: Vec<Bytes>,
-    /// The active streams, in pieces that only the shard reads.
+    /// The active streams, in chunks that only the shard decodes.
     pub streams: Vec<Bytes>,
 }
 
@@ -315,7 +302,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn members_come_back_as_they_were_or_not_at_all(members in any_members()) {
+        fn valid_members_round_trip_and_invalid_ones_are_rejected(members in any_members()) {
             let decoded = Members::decode(&members.encode());
             match members.check() {
                 Ok(()) => prop_assert_eq!(decoded.unwrap(), members),
@@ -324,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_members_never_panic_and_are_never_written_otherwise(
+        fn damaged_members_never_panic_and_only_canonical_encodings_decode(
             members in any_members(), at: prop::sample::Index, bit in 0..8_u8, cut: bool, more: bool,
         ) {
             let mut bytes = members.encode().to_vec();
@@ -342,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_members_as_there_may_be_fit_into_their_bytes() {
+    fn the_maximum_number_of_members_fits_the_size_limit() {
         let many = |from: u64| (0..limits::MEMBERS_MAX as u64 / 2).map(move |n| ReplicaId(u64::MAX - from - n));
         let half = limits::MEMBERS_MAX as u64 / 2;
         let members = Members {
@@ -353,6 +340,6 @@ mod tests {
         };
         assert_eq!(Members::decode(&members.encode()).unwrap(), members);
         let more = Members { learners: [ReplicaId(1)].into(), ..members };
-        assert_eq!(more.check(), Err("there are too many"));
+        assert_eq!(more.check(), Err("there are too many members"));
     }
 }

@@ -1,6 +1,6 @@
-//! The identifiers of Millpond as newtypes, so that one cannot stand for another.
+//! Millpond's identifiers, as newtypes so that they cannot be mixed up.
 //!
-//! This room imports nothing and knows nothing of what the numbers identify.
+//! This module has no dependencies on the rest of the crate.
 
 use std::fmt;
 
@@ -22,15 +22,15 @@ macro_rules! number {
 }
 
 number! {
-    /// A node of the cluster, as its configuration numbers it; never zero.
+    /// A node's configured id. Never zero.
     NodeId(u64)
 }
 number! {
-    /// A replica of one group. Given out once and never again, also not for the same node; never zero.
+    /// The id of one replica of a group. Never zero and never reused, even on the same node.
     ReplicaId(u64)
 }
 number! {
-    /// The level of a cluster: which formats and commands its nodes may use.
+    /// The cluster version, which determines the formats and commands that nodes may use.
     Level(u16)
 }
 number! {
@@ -38,11 +38,11 @@ number! {
     Term(u64)
 }
 number! {
-    /// A position in a group's log; the first entry has index 1.
+    /// An index in a group's Raft log. The first entry has index 1.
     Index(u64)
 }
 number! {
-    /// The position of a record in its shard; contiguous from 0 and immutable.
+    /// The position of a record in its shard. Offsets are contiguous from 0 and never change.
     Offset(u64)
 }
 number! {
@@ -50,21 +50,21 @@ number! {
     Epoch(u64)
 }
 number! {
-    /// One life of a replica's actor on one node; larger is newer. Completions of an older one are dropped.
+    /// One run of an actor on a node, such as a replica's. Larger is newer. Completions for older incarnations are dropped.
     Incarnation(u64)
 }
 number! {
-    /// One life of a node's process; larger is newer.
+    /// One run of a node's process. Larger is newer.
     Boot(u64)
 }
 
-/// A group of replicas: a shard of records, or the metadata group.
+/// The id of a Raft group: a shard of records, or the metadata group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ShardId(pub u32);
 
 impl ShardId {
-    /// The metadata group: members, shard map, tenants, epochs. It holds no records.
+    /// The metadata group, which stores membership, the shard map, tenants and epochs, but no records.
     pub const METADATA: Self = Self(u32::MAX);
 }
 
@@ -90,14 +90,14 @@ macro_rules! wide {
 }
 
 wide! {
-    /// One data folder, drawn when it is first used. A wiped folder has another.
+    /// A data directory's id, generated randomly on first use. A wiped directory gets a new one.
     StoreId
 }
 wide! {
-    /// One cluster, fixed by the first entry of its metadata group.
+    /// A cluster's id, fixed by the first entry of its metadata group.
     ClusterId
 }
 wide! {
-    /// An idempotency key after hashing: tenant and the client's key, or the hash of the decompressed body.
+    /// A hashed idempotency key, derived from the tenant and either the client's key or the decompressed body.
     Key
 }

@@ -1,6 +1,6 @@
 //! Labels: the sorted name-value pairs that identify a stream.
 //!
-//! This room does not know where labels come from or which of them a query asks for.
+//! This module does not know where labels come from or how queries select them.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write};
@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The labels of one stream, sorted by name, each name once. Cheap to clone; compared by content.
+/// A stream's labels, sorted by name, with unique names. Cheap to clone and compared by content.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Labels(Arc<[(Box<str>, Box<str>)]>);
 
 impl Labels {
-    /// Sorts the pairs; of a name that comes twice the last value stands. Pairs with an empty value are left out, as
-    /// in Prometheus: an empty label is an absent one.
+    /// Sorts the pairs. For a duplicate name, the last value wins. Pairs with an empty value are dropped, because an empty label is an
+    /// absent one, as in Prometheus.
     pub fn new<N: Into<Box<str>>, V: Into<Box<str>>>(pairs: impl IntoIterator<Item = (N, V)>) -> Self {
         let mut pairs: Vec<(Box<str>, Box<str>)> = pairs.into_iter().map(|(n, v)| (n.into(), v.into())).collect();
         pairs.sort_by(|a, b| a.0.cmp(&b.0));
@@ -29,44 +29,41 @@ impl Labels {
         Self(unique.into())
     }
 
-    /// A name with the empty value, which no stream has: it stands for all that have the label.
+    /// Returns a single label with an empty value, which no real stream has. It represents all streams that have the label.
     pub fn naming(name: &str) -> Self {
         Self([(Box::from(name), Box::from(""))].into())
     }
 
-    /// The value of a label; `None` where there is none.
     pub fn get(&self, name: &str) -> Option<&str> {
         let at = self.0.binary_search_by(|pair| (*pair.0).cmp(name)).ok()?;
         Some(&self.0[at].1)
     }
 
-    /// The pairs, sorted by name.
+    /// Returns the pairs, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> + Clone {
         self.0.iter().map(|(name, value)| (&**name, &**value))
     }
 
-    /// How many labels there are.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Bytes of all names and values.
+    /// Returns the total size of all names and values.
     pub fn raw_bytes(&self) -> usize {
         self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 
-    /// Where they lie in memory: labels of one place are equal, and those of two may be.
+    /// Returns the memory address. Labels with the same address are equal, and labels with different addresses may be too.
     pub(crate) fn place(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
 
-    /// A hash that is the same on every node and in every version: xxh3-64 of the pairs, each byte string ended by
-    /// 0xff, which UTF-8 never holds.
+    /// Returns a hash that is stable across nodes and versions: the xxh3-64 of all names and values, each terminated by 0xff, which never
+    /// occurs in UTF-8.
     pub fn hash(&self) -> u64 {
         let mut bytes = Vec::with_capacity(self.0.iter().map(|(n, v)| n.len() + v.len() + 2).sum());
         for (name, value) in self.iter() {
@@ -79,14 +76,15 @@ impl Labels {
     }
 }
 
-/// Whether a label may have this name: `[a-zA-Z_][a-zA-Z0-9_]*`.
+/// Returns whether `name` is a valid label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
 pub fn is_label_name(name: &str) -> bool {
     let bytes = name.as_bytes();
     bytes.first().is_some_and(|first| !first.is_ascii_digit())
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// A key as a label's name: `_` for each character but ASCII letters, digits and `_`, and before a digit that comes first.
+/// Converts a key to a label name. Replaces each character other than ASCII letters, digits and `_` with `_`, and prefixes a leading digit
+/// with `_`.
 pub(crate) fn label_name(key: &str) -> Cow<'_, str> {
     if key.is_empty() || is_label_name(key) {
         return Cow::Borrowed(key);
@@ -99,14 +97,14 @@ pub(crate) fn label_name(key: &str) -> Cow<'_, str> {
     Cow::Owned(name)
 }
 
-/// Appends what follows in a name, where a digit may come first.
+/// Appends `key` to a label name, replacing invalid characters. A leading digit is kept as it is.
 pub(crate) fn push_label_name(name: &mut String, key: &str) {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || character == '_';
     name.extend(key.chars().map(|character| if is_plain(character) { character } else { '_' }));
 }
 
 impl fmt::Display for Labels {
-    /// `{name="value", other="value"}`, with `"`, `\`, tabs and line ends escaped, as LogQL writes it.
+    /// Formats the labels as in LogQL, `{name="value", other="value"}`, escaping `"`, `\`, tabs and line endings.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         for (at, (name, value)) in self.iter().enumerate() {
@@ -141,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_sorted_and_each_name_comes_once() {
+    fn labels_are_sorted_and_deduplicated() {
         let labels = Labels::new([("b", "1"), ("a", "2"), ("b", "3"), ("empty", "")]);
         assert_eq!(labels.iter().collect::<Vec<_>>(), [("a", "2"), ("b", "3")]);
         assert_eq!(labels.get("b"), Some("3"));
@@ -150,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_the_same_in_every_version() {
+    fn the_hash_is_stable_across_versions() {
         assert_eq!(Labels::new([("a", "1")]).hash(), xxh3_64(b"a\xff1\xff"));
         assert_ne!(Labels::new([("a", "1b")]).hash(), Labels::new([("a1", "b")]).hash());
     }
 
     #[test]
-    fn labels_are_written_as_logql_reads_them() {
+    fn labels_are_formatted_as_logql() {
         let labels = Labels::new([("a", "say \"x\"\n\\"), ("b", "caf\u{e9}")]);
         assert_eq!(labels.to_string(), "{a=\"say \\\"x\\\"\\n\\\\\", b=\"caf\u{e9}\"}");
     }

@@ -1,6 +1,6 @@
-//! Every bound of Millpond, with its reason. Each queue, map, retry and loop has its bound here.
+//! All limits of Millpond, each with its reason. Every queue, map, retry and loop has its bound here.
 //!
-//! Constant assertions relate the bounds to each other. A change of one that breaks another does not compile.
+//! Constant assertions check the limits against each other, so an inconsistent change does not compile.
 
 mod http;
 mod live;
@@ -19,568 +19,569 @@ pub use search::*;
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-// What clients may send.
+// Client requests.
 
-/// A request body as it was sent; 413 above. Clients batch to 1-5 MiB.
+/// The maximum size of a request body as sent. Larger ones get 413. Clients send batches of 1-5 MiB.
 pub const REQUEST_BYTES_MAX: usize = 16 * MIB;
-/// A request body after decompression; 413 above, decided before the excess is allocated.
+/// The maximum size of a decompressed request body. Larger ones get 413, before the excess is allocated.
 pub const REQUEST_INFLATED_BYTES_MAX: usize = 64 * MIB;
-/// What a request takes beside its bytes: its connection's buffers, and what is kept of it until its outcome is known.
+/// The memory charged for a request in addition to its body: connection buffers and the state kept until it completes.
 pub const REQUEST_OVERHEAD_BYTES: usize = 2 * KIB;
-/// Time between two looks at a body that makes no progress.
+/// The interval at which a request body that makes no progress is checked.
 pub const BODY_STALL_LOOK: Duration = Duration::from_secs(2);
-/// Bytes of a body that makes no progress, from which on it is cut off with the next look where memory is short.
+/// If memory is short, a stalled body of at least this size is aborted at the next check.
 pub const BODY_STALLED_BYTES_MAX: u64 = 64 * KIB as u64;
-/// What a record takes beside its text while a request is taken in.
+/// The memory charged for a record in addition to its text during ingest.
 pub const RECORD_OVERHEAD_BYTES: usize = 192;
-/// The first piece in which a body is inflated; each further one is as large as all before.
+/// The size of the first decompression buffer for a body. Each further one doubles the total.
 pub const INFLATE_PIECE_BYTES: usize = 64 * KIB;
-/// One log line.
+/// The maximum size of a log line.
 pub const LINE_BYTES_MAX: usize = 256 * KIB;
-/// What holds one record in a file: as JSON, a line may take six times its bytes, and has its fields beside it.
+/// The maximum size of one record in an input file. JSON escaping can make a line six times larger, and its fields come on top.
 pub const READ_BYTES_MAX: usize = 2 * MIB;
-/// Labels of one stream, those added at intake not counted.
+/// The maximum number of labels per stream, excluding those added during ingest.
 pub const LABELS_MAX: usize = 15;
-/// A label's or metadata field's name.
+/// The maximum size of a label or metadata field name.
 pub const LABEL_NAME_BYTES_MAX: usize = KIB;
-/// A label's or metadata field's value.
+/// The maximum size of a label or metadata field value.
 pub const LABEL_VALUE_BYTES_MAX: usize = 2 * KIB;
-/// Structured metadata fields of one record.
+/// The maximum number of structured metadata fields per record.
 pub const METADATA_FIELDS_MAX: usize = 128;
-/// Names and values of one record's metadata together, so that a record always fits a sub-batch.
+/// The maximum total size of a record's metadata names and values, so that a record always fits in a sub-batch.
 pub const METADATA_BYTES_MAX: usize = 64 * KIB;
-/// Records of one request, refused ones too; 413 above. A record of no bytes costs two on the wire and a hundred here.
+/// The maximum number of records per request, including refused ones. More get 413. An empty record takes two bytes on the wire but a
+/// hundred in memory.
 pub const REQUEST_RECORDS_MAX: usize = MIB;
-/// Streams of one request; 413 above. Labels cost far more in memory than on the wire.
+/// The maximum number of streams per request. More get 413. Labels take far more space in memory than on the wire.
 pub const REQUEST_STREAMS_MAX: usize = 32 * KIB;
-/// Metadata fields of all records of one request; 413 above, for the same reason.
+/// The maximum number of metadata fields per request. More get 413, because fields too are larger in memory than on the wire.
 pub const REQUEST_FIELDS_MAX: usize = 2 * MIB;
-/// A zstd body's window, as a power of two: 8 MiB, which every level but the ultra ones stays within.
+/// The base-2 logarithm of the maximum zstd window of a body: 8 MiB, enough for all compression levels except the ultra ones.
 pub const REQUEST_ZSTD_WINDOW_LOG_MAX: u32 = 23;
-/// First bytes of a line in which a level is looked for.
+/// The number of leading bytes of a line that are searched for a log level.
 pub const LEVEL_SCAN_BYTES: usize = 512;
-/// Nesting of a JSON body.
+/// The maximum nesting depth of a JSON body.
 pub const JSON_DEPTH_MAX: usize = 32;
-/// A tenant's name in bytes.
+/// The maximum size of a tenant name.
 pub const TENANT_BYTES_MAX: usize = 64;
-/// Streams one tenant may have in one shard.
+/// The maximum number of streams per tenant in one shard.
 pub const STREAMS_PER_TENANT_MAX: usize = 5_000;
-/// Tenants whose records one query looks at.
+/// The maximum number of tenants that one query reads.
 pub const TENANTS_PER_QUERY_MAX: usize = 64;
-/// Tokens that a cluster gives out: every node holds them all.
+/// The maximum number of tokens in a cluster. Every node keeps all of them.
 pub const TOKENS_MAX: usize = 1_000;
-/// Tenants with limits of their own, likewise.
+/// The maximum number of tenants with their own limits. Every node keeps all of them.
 pub const TENANTS_LIMITED_MAX: usize = 1_000;
-/// Two of these windows are longer than it takes until every node has heard what another one let in.
+/// The window in which a node counts the bytes that it admitted for a tenant. Usage reports reach every node within two windows.
 pub const ALLOWANCE_WINDOW: Duration = Duration::from_secs(5);
-/// Who was not heard for so long is begun with anew.
+/// After this long without a usage report from a peer, its next report only sets a new baseline.
 pub const ALLOWANCE_FORGOTTEN: Duration = Duration::from_secs(30);
-/// The least burst of a tenant, in seconds of its rate: one node alone may take all that comes.
+/// A tenant's minimum burst, in seconds of its rate, because a single node may receive all of its traffic.
 pub const BURST_SECONDS: u64 = 10;
-/// What a node tells the others of tenants at a time: of each what it let in itself, and what it heard of others. Those that sent last
-/// come first.
+/// The maximum number of tenant usage entries in one report to peers. Entries cover the node's own usage and usage relayed from others,
+/// with the most recently active tenants first.
 pub const USAGE_TOLD_MAX: usize = 200;
-/// The name of a token.
+/// The maximum size of a token name.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
-/// Matchers and tenants of one token.
+/// The maximum number of matchers and tenants in a token.
 pub const TOKEN_PARTS_MAX: usize = 64;
-/// What they take, all together.
+/// The maximum total size of a token's matchers and tenants.
 pub const TOKEN_GRANT_BYTES_MAX: usize = 8_192;
-/// How far a record's timestamp may lie ahead of the clocks of the nodes.
+/// How far a record's timestamp may be ahead of the nodes' clocks.
 pub const TIMESTAMP_AHEAD_MAX: Duration = Duration::from_secs(600);
-/// An `Idempotency-Key` header.
+/// The maximum size of an `Idempotency-Key` header.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
-/// Bad lines that one answer names; the rest are counted.
+/// The maximum number of refused lines that a response lists. The rest are only counted.
 pub const REFUSALS_NAMED_MAX: usize = 10;
-// Batches and entries.
+// Batches and Raft entries.
 
-/// An encoded entry; a larger request becomes several parts. It bounds head-of-line blocking on a link.
+/// The maximum size of an encoded entry, which bounds head-of-line blocking on a link. A larger request is split into parts.
 pub const ENTRY_BYTES_MAX: usize = 512 * KIB;
-/// Raw line bytes at which one sub-batch is closed; zstd level 1 makes less of them, never much more.
+/// The raw size at which a sub-batch is closed. zstd level 1 usually shrinks the data and never grows it by much.
 pub const BATCH_RAW_BYTES_MAX: usize = 480 * KIB;
-/// Rows of one sub-batch, so that row numbers and scratch space stay small.
+/// The maximum number of rows per sub-batch, which keeps row numbers and scratch space small.
 pub const BATCH_ROWS_MAX: usize = 32_768;
-/// Time in which a node that was forwarded an entry answers; the entry is sent again after, which dedupes.
+/// The timeout for forwarding an entry to another node. The entry is then sent again and deduplicated.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(3);
-/// How far off those of the other nodes a clock is when operators are told.
+/// The clock skew from other nodes at which operators are warned.
 pub const CLOCK_TROUBLE: Duration = Duration::from_secs(10);
-/// How far a leader's clock may take shard time past the median of the nodes' clocks.
+/// How far a leader's clock may advance shard time beyond the median of the nodes' clocks.
 pub const SHARD_TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
-/// Idempotency keys a shard remembers, oldest out first.
+/// The maximum number of idempotency keys per shard. The oldest is evicted first.
 pub const KEYS_PER_SHARD_MAX: usize = MIB;
-/// How long a key is remembered, in shard time.
+/// How long an idempotency key is remembered, in shard time.
 pub const KEY_LIFE: Duration = Duration::from_secs(24 * 3600);
-/// Time in which a request must reach its outcome; 504 after.
+/// The timeout for an ingest request. It then gets 504.
 pub const INGEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a request may wait until somebody begins with it; while others wait longer none is let in. It is refused at once then,
-/// rather than after its client gave up. Clients wait for 10 s and more, and one that waits costs less than one that comes again.
+/// The maximum queueing delay of an ingest request. While it is exceeded, new requests are refused immediately instead of after the client
+/// has timed out. Clients wait 10 s or more, and a waiting request costs less than a retry.
 pub const BACKLOG_MAX: Duration = Duration::from_secs(3);
-/// How long none is let in after one that waited longer.
+/// How long new requests are refused after one exceeded `BACKLOG_MAX`.
 pub const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
-/// A body that is prepared where it arrives, since to hand it to a worker thread takes longer than the work.
+/// A body up to this size is processed inline, because handing it to a worker thread takes longer than the work.
 pub const SMALL_REQUEST_BYTES: usize = 4 * KIB;
-/// While an entry of a shard is on its way, fewer bytes than these wait for more: many small requests share the next one.
+/// While a shard has an entry in flight, smaller amounts of data wait, so that many small requests share the next entry.
 pub const ENTRY_BYTES_LEAST: usize = 16 * KIB;
-/// Entries an ingester keeps unanswered per shard; more wait and are coalesced.
+/// The maximum number of unacknowledged entries per shard in an ingester. Further data waits and is coalesced.
 pub const ENTRIES_IN_FLIGHT_PER_SHARD_MAX: usize = 4;
-/// How long a minority may leave a request without an answer before it is refused with 503.
+/// How long a request may wait on a node without a quorum before it gets 503.
 pub const UNAVAILABLE_AFTER: Duration = Duration::from_millis(1_900);
 
 // Consensus.
 
-/// One tick of every replica's logical clock.
+/// The duration of one tick of a replica's logical clock.
 pub const TICK: Duration = Duration::from_millis(100);
-/// Ticks that a replica is given with one message: half the messages of an idle node, at a coarser grain.
+/// The number of ticks per tick message. Two halves the messages on an idle node, at the cost of coarser timing.
 pub const TICKS_AT_ONCE: u32 = 2;
-/// Messages with ticks between two publications of how a quiet replica stands.
+/// The number of tick messages between two status updates of an idle replica.
 pub const PUBLISH_TICKS: u64 = 5;
-/// Ticks between a leader's heartbeats.
+/// The number of ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = 4;
-/// Least ticks without a leader before a replica campaigns; the draw is in `[ELECTION_TICKS, 2 * ELECTION_TICKS)`.
+/// The minimum election timeout in ticks. The actual timeout is random in `[ELECTION_TICKS, 2 * ELECTION_TICKS)`.
 pub const ELECTION_TICKS: usize = 9;
-/// Bytes a leader holds that are not committed; proposals above are refused.
+/// The maximum uncommitted bytes on a leader. Further proposals are refused.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 16 * MIB as u64;
-/// Appends in flight to one follower.
+/// The maximum number of appends in flight to one follower.
 pub const INFLIGHT_APPENDS_MAX: usize = 64;
-/// Entry bytes in one append.
+/// The maximum entry bytes per append.
 pub const APPEND_BYTES_MAX: u64 = 512 * KIB as u64;
-/// Linearizable reads waiting in one replica.
+/// The maximum number of pending linearizable reads per replica.
 pub const READS_WAITING_MAX: usize = 1_024;
-/// Proposals waiting in one replica.
+/// The maximum number of pending proposals per replica.
 pub const PROPOSALS_WAITING_MAX: usize = 1_024;
-/// Entries in one append, so that many tiny ones cannot swell when they are decoded.
+/// The maximum number of entries per append, which bounds the memory needed to decode many tiny ones.
 pub const APPEND_ENTRIES_MAX: usize = 4_096;
-/// Entry bytes handed over in one `Apply`, so that a long tail arrives in pieces.
+/// The maximum entry bytes per `Apply`, so that a long backlog is applied in steps.
 pub const APPLY_BYTES_MAX: u64 = 2 * MIB as u64;
-/// Ticks after which a read that no majority answered is lost; the reader is told within `UNAVAILABLE_AFTER`.
+/// The number of ticks after which a read without a quorum fails. The reader is notified within `UNAVAILABLE_AFTER`.
 pub const READ_TICKS_MAX: u32 = 18;
-/// Fetches of old entries under way in one replica; a follower that waits for more is served by a later heartbeat.
+/// The maximum number of concurrent fetches of old entries per replica. Further followers are served after a later heartbeat.
 pub const FETCHES_WAITING_MAX: usize = 16;
-/// Ticks after which a fetch that was never answered may be asked for again.
+/// The number of ticks after which an unanswered fetch may be retried.
 pub const FETCH_TICKS_MAX: u32 = 50;
-/// The context of a message: the name of a read round, or the mark of a leadership transfer.
+/// The maximum size of a Raft message's context: the id of a read round, or the leadership transfer marker.
 pub const MESSAGE_CONTEXT_BYTES_MAX: usize = 32;
-/// Ticks after which a snapshot that was offered to a follower, and of which nothing was heard, is offered again.
+/// The number of ticks after which an unanswered snapshot offer to a follower is repeated.
 pub const SNAPSHOT_OFFER_TICKS_MAX: u32 = 100;
-/// Wait before a roster that the disk refused is written again.
+/// The delay before retrying a failed write of the list of local replicas.
 pub const ROSTER_RETRY: Duration = Duration::from_secs(2);
-/// Wait before the files of a replica that has left, which could not be removed, are tried again.
+/// The delay before retrying to delete the files of a removed replica.
 pub const CLEAR_RETRY: Duration = Duration::from_secs(2);
-/// Wait before a snapshot that could not be copied is asked for again.
+/// The delay before retrying a failed snapshot transfer.
 pub const COPY_RETRY: Duration = Duration::from_secs(2);
-/// Entries by which a learner may be behind its leader and count as caught up: what is on its way under full load.
+/// The number of entries by which a learner may lag and still count as caught up: about as many as are in flight under full load.
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
-/// Replicas that take part in one group, in whatever way, while it changes.
+/// The maximum number of voters and learners in a group, including during a membership change.
 pub const MEMBERS_MAX: usize = 128;
-/// The encoded members of one group.
+/// The maximum size of a group's encoded membership.
 pub const MEMBERS_BYTES_MAX: usize = 4 * KIB;
-/// The highest term and index taken from a peer: no honest group gets there, and what is added to it never overflows.
+/// The highest term or index accepted from a peer. No correct group reaches it, and adding to it cannot overflow.
 pub const LOG_NUMBER_MAX: u64 = 1 << 62;
-/// Voters of the metadata group; the other nodes learn.
+/// The maximum number of voters in the metadata group. The other nodes are learners.
 pub const METADATA_VOTERS_MAX: usize = 5;
-/// Leaderships moved at once to spread them again, so that a restart is not followed by a storm.
+/// The maximum number of concurrent leadership transfers for rebalancing, so that a restart does not cause a storm of them.
 pub const LEADER_TRANSFERS_MAX: usize = 4;
-/// A node's address as it is configured.
+/// The maximum size of a node's configured address.
 pub const ADDRESS_BYTES_MAX: usize = 256;
-/// How long a node that stops waits for others to lead what it led, and between two looks.
+/// How long a stopping node waits for its leadership transfers.
 pub const HAND_OVER_WAIT: Duration = Duration::from_millis(1_500);
-/// The wait between two looks at what is still led.
+/// The interval at which a stopping node checks which shards it still leads.
 pub const HAND_OVER_POLL: Duration = Duration::from_millis(100);
-/// Shards of one cluster.
+/// The maximum number of shards in a cluster.
 pub const SHARDS_MAX: u32 = 1_024;
-/// Shards of a cluster that does not say how many.
+/// The default number of shards.
 pub const SHARDS: u32 = 16;
-/// Replicas of one shard: more than five outlive no likelier failure and each costs a write.
+/// The maximum replication factor. More than five replicas protect against no likely failure, and each costs a write.
 pub const REPLICATION_MAX: u32 = 5;
-/// Replicas that a shard may have: with an even number more must live, and no more may fail.
+/// The allowed replication factors. An even number needs a larger quorum without tolerating more failures.
 pub const REPLICATION_ALLOWED: [u32; 3] = [1, 3, REPLICATION_MAX];
-/// Nodes of one cluster.
+/// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 64;
 
-/// Entries of the metadata group between two of its snapshots.
+/// The number of entries between two snapshots of the metadata group.
 pub const METADATA_ENTRIES_PER_SNAPSHOT: u64 = 256;
-/// Entries before a snapshot that the metadata group's log keeps for a node that is behind.
+/// The number of entries before a snapshot that the metadata group keeps for lagging nodes.
 pub const METADATA_ENTRIES_KEPT: u64 = 1_024;
-/// Node ids that a cluster ever gave out: those of removed nodes are remembered, so that none is used twice.
+/// The maximum number of node ids over a cluster's lifetime. Ids of removed nodes are remembered so that none is reused.
 pub const NODES_EVER_MAX: usize = 1_024;
-/// A node's zone.
+/// The maximum size of a zone name.
 pub const ZONE_BYTES_MAX: usize = 63;
-/// Moves under way in the cluster: enough to keep the disks of a few nodes busy, few enough to end soon.
+/// The maximum number of concurrent replica moves in a cluster: enough to keep several nodes' disks busy, and few enough to finish soon.
 pub const MOVES_MAX: usize = 16;
-/// Moves under way onto one node: while some copy, others agree on members, which takes as long as a small copy. More
-/// would share its disk and end no sooner.
+/// The maximum number of concurrent moves to one node. Some transfer data while others change membership, which takes as long as a small
+/// transfer. More would share the disk and finish no sooner.
 pub const MOVES_PER_NODE_MAX: usize = TRANSFERS_RUNNING_MAX;
-/// How many replicas more than another a node holds before one is moved: with one less it would be moved back.
+/// The minimum difference in replica count between two nodes that triggers a move. With a smaller one, the replica would be moved back.
 pub const REBALANCE_REPLICAS_APART: usize = 2;
-/// By how many bytes a move must bring two nodes closer to each other; below that the copy costs more than it helps.
+/// The minimum improvement in byte balance between two nodes that justifies the cost of a move.
 pub const REBALANCE_BYTES_APART: u64 = 1024 * MIB as u64;
-/// How long a node may be gone before its replicas are given to others; a reboot takes less.
+/// How long a node may be down before its replicas are moved to other nodes. A reboot takes less.
 pub const REHOME_AFTER: Duration = Duration::from_secs(300);
-/// Least time of that, above what an election and a redial take, and the most.
+/// The allowed range for `REHOME_AFTER`. The minimum is longer than an election and a reconnect.
 pub const REHOME_AFTER_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30 * 24 * 3600));
-/// Settings of which nodes compare hashes.
+/// The maximum number of settings whose hashes nodes compare.
 pub const FINGERPRINT_KEYS_MAX: usize = 32;
-/// The name of such a setting.
+/// The maximum size of such a setting's name.
 pub const FINGERPRINT_KEY_BYTES_MAX: usize = 32;
-/// The version number of a build that a peer says it runs.
+/// The maximum size of the build version that a peer reports.
 pub const BUILD_VERSION_BYTES_MAX: usize = 64;
 
-// Between nodes.
+// Links between nodes.
 
-/// One frame between nodes.
+/// The maximum size of a frame.
 pub const FRAME_BYTES_MAX: usize = 256 * KIB;
-/// One message between nodes before it is cut into frames.
+/// The maximum size of a message before it is split into frames.
 pub const MESSAGE_BYTES_MAX: usize = 8 * MIB;
-/// Bulk bytes outstanding on one link.
+/// The maximum unacknowledged bulk bytes on one link.
 pub const LINK_CREDIT_BYTES: usize = MIB;
-/// Bulk bytes queued for one peer; more are dropped, which consensus repairs.
+/// The maximum bulk bytes queued for one peer. Further messages are dropped, and consensus recovers from that.
 pub const LINK_QUEUE_BYTES_MAX: usize = 16 * MIB;
-/// Control messages queued for one peer; more are dropped.
+/// The maximum number of control messages queued for one peer. Further ones are dropped.
 pub const LINK_CONTROL_QUEUE_MAX: usize = 4_096;
-/// Time between heartbeats of a link.
+/// The interval between a link's heartbeats.
 pub const LINK_HEARTBEAT: Duration = Duration::from_millis(250);
-/// Silence after which a peer's followers stand for election: the shortest election timeout.
+/// The first stage of failure detection: after this much silence, a peer's followers campaign. Equals the minimum election timeout.
 pub const LINK_DOUBT_AFTER: Duration = TICK.saturating_mul(ELECTION_TICKS as u32);
-/// Silence after which a peer is suspected.
+/// The second stage of failure detection: after this much silence, a peer is suspected to be down.
 pub const LINK_SUSPECT_AFTER: Duration = Duration::from_millis(1_500);
-/// Calls to one peer that wait for an answer.
+/// The maximum number of pending calls to one peer.
 pub const CALLS_WAITING_MAX: usize = 1_024;
-/// What a frame is charged besides its payload, so that empty ones are not free; a header is smaller.
+/// The bytes charged per frame in addition to its payload, so that empty frames are not free. The real header is smaller.
 pub const FRAME_OVERHEAD_BYTES: usize = 256;
-/// The detail of a fault that answers a call; a longer one travels without it.
+/// The maximum size of the detail in a fault response. A fault with a longer detail is sent without it.
 pub const FAULT_BYTES_MAX: usize = 16 * KIB;
-/// Requests, answers and faults queued for one peer, at which faults are dropped and their callers time out.
+/// The number of requests, responses and faults queued for one peer at which further faults are dropped. Their callers time out.
 pub const LINK_LETTERS_MAX: usize = 4_096;
-/// A node's hello.
+/// The maximum size of a node's hello message.
 pub const HELLO_BYTES_MAX: usize = 32 * KIB;
-/// Why a hello was refused, as told to the peer.
+/// The maximum size of the reason sent to a peer whose hello was refused.
 pub const REFUSAL_BYTES_MAX: usize = 512;
-/// Heartbeats between hellos of a link that is up; a change is told at once.
+/// The number of heartbeats between hellos on an established link. Changes are sent immediately.
 pub const HELLO_EVERY: u32 = 8;
-/// How long news that a node tells at once wait for more of them: leaders change in groups.
+/// How long a change notification waits to be batched with others, because leaders often change together.
 pub const LINK_NEWS_LINGER: Duration = Duration::from_millis(5);
-/// How long a node that was removed from the cluster stays a peer: it is told so by hellos, of which one comes each second.
+/// How long a removed node remains a peer, so that it learns of its removal from the periodic hellos.
 pub const LINK_FAREWELL: Duration = Duration::from_secs(3);
-/// Least time between two flushes of a link, so that a burst of small messages shares frames.
+/// The minimum interval between two flushes of a link, so that a burst of small messages shares frames.
 pub const LINK_LINGER: Duration = Duration::from_millis(1);
-/// Time for a dial to connect and be let in, and again to finish the handshake.
+/// The timeout for connecting to a peer and being admitted, and separately for the handshake.
 pub const DIAL_DEADLINE: Duration = Duration::from_secs(1);
-/// Time in which a write to a peer must make progress.
+/// The timeout for a write to a peer to make progress.
 pub const PEER_WRITE_DEADLINE: Duration = Duration::from_secs(2);
-/// Silence after which a connection between nodes is closed; suspicion closes it sooner where the peer was heard before.
+/// The silence after which a peer connection is closed. Failure detection closes it sooner if the peer had been responsive.
 pub const PEER_READ_DEADLINE: Duration = Duration::from_secs(3);
-/// Connections of one peer that have not finished the handshake.
+/// The maximum number of one peer's connections that are in the handshake.
 pub const HANDSHAKES_PER_PEER_MAX: usize = 4;
-/// Between two looks at whether the process that is connected as a node is gone, while another waits to take its place.
+/// The interval for checking whether a node's connected process is gone, while a new process waits to replace it.
 pub const ARRIVAL_POLL: Duration = Duration::from_millis(20);
-/// Between two raises of the age of a data folder. An older copy is known if it was made before the last one.
+/// The interval at which a data directory's generation is incremented. A stale copy is detected if it predates the last increment.
 pub const AGE_EVERY: Duration = Duration::from_secs(10);
-/// The same where there is news of a peer's folder, which must outlive this process.
+/// Like `AGE_EVERY`, but used if there is new information about a peer's data directory that must be persisted.
 pub const AGE_SOON: Duration = Duration::from_millis(500);
-/// Connections of peers that have not yet said who they are.
+/// The maximum number of peer connections that have not identified themselves yet.
 pub const PEER_ARRIVALS_MAX: usize = 64;
-/// Time between two proposals of the first entry of a cluster.
+/// The interval between proposals of a cluster's first entry.
 pub const FORMATION_TICK: Duration = Duration::from_millis(250);
-/// For so many of them a cluster is not formed while one of its nodes has not said which level it knows: longer than a node needs to
-/// connect again. After that the cluster begins at the first level.
+/// The number of formation ticks to wait for every founding node to report its supported cluster version. This is longer than a reconnect
+/// takes. After that, the cluster starts at the first version.
 pub const FOUNDERS_HEARD_TICKS: u32 = 40;
-/// Time in which a command must come to the leader of the metadata group and be applied there: a few elections.
+/// The timeout for a command to reach the metadata leader and be applied there. Long enough for a few elections.
 pub const GOVERN_DEADLINE: Duration = Duration::from_secs(10);
-/// How often a move that an operator asks for is begun, where the map that it was planned on is outdated.
+/// The number of attempts at an operator's move if the shard map that it was planned on is outdated.
 pub const MOVE_ATTEMPTS: u32 = 3;
-/// Time in which a node hears of a newer map that the metadata group has: a few heartbeats of that group.
+/// The time within which a node learns of a new shard map: a few heartbeats of the metadata group.
 pub const MAP_HEARD_WITHIN: Duration = Duration::from_millis(500);
-/// Time between two looks of the placer at where leaders and replicas are: a move takes a handful of them.
+/// The interval at which the placer checks the placement of leaders and replicas. A move takes several ticks.
 pub const PLACER_TICK: Duration = Duration::from_secs(1);
-/// The same while replicas move, of which several looks are waited for one after the other.
+/// Like `PLACER_TICK`, but while replicas are moving, because each move waits for several ticks in sequence.
 pub const PLACER_TICK_MOVING: Duration = Duration::from_millis(250);
-/// For how long what a node reported of itself is planned by.
+/// How long a node's status report is used for planning.
 pub const NODE_REPORT_LIFE: Duration = Duration::from_millis(3_500);
-/// First and longest wait between dials.
+/// The initial and maximum delay between connection attempts.
 pub const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
 
 // Storage.
 
-/// A WAL segment file.
+/// The size of a WAL file.
 pub const WAL_SEGMENT_BYTES: u64 = 64 * MIB as u64;
-/// The WAL of one node; past it an absent replica no longer holds the log back.
+/// The size limit of a node's WAL. Above it, entries are no longer retained for absent replicas.
 pub const WAL_BYTES_MAX: u64 = 1024 * MIB as u64;
-/// Preallocated, so that the WAL of Raft itself can go on while a full disk refuses ingest. It holds a largest group: a node
-/// that restarts on a full disk carries its last one over into it.
+/// The space preallocated so that Raft can keep writing while a full disk refuses ingest. It fits the largest group commit, because a node
+/// that restarts on a full disk rewrites its last group into it.
 pub const WAL_RESERVE_BYTES: u64 = 10 * MIB as u64;
-/// The wait before what a full disk had no room for is tried again.
+/// The delay before retrying a write that failed on a full disk.
 pub const DISK_FULL_RETRY: Duration = Duration::from_millis(500);
-/// Bytes that one group commit writes at most; the rest waits for the next.
+/// The maximum size of one group commit. The rest waits for the next.
 pub const WAL_GROUP_BYTES_MAX: usize = 8 * MIB;
-/// Live bytes in the oldest WAL segment up to which they are written again further on, so that it can be recycled; a
-/// sixty-fourth of a segment keeps write amplification below 1.02. Shards that hold more are sealed instead.
+/// The maximum live bytes in the oldest WAL file that are rewritten so that it can be recycled. 1/64 of a file keeps write amplification
+/// below 1.02. Shards with more live bytes are sealed instead.
 pub const WAL_PIN_BYTES_MAX: u64 = MIB as u64;
-/// A change of one replica's log that may use the reserve: votes, empty entries, trims, configuration.
+/// The maximum size of a Raft log change that may use the reserve, enough for votes, empty entries, trims and configuration changes.
 pub const WAL_RESERVE_OP_BYTES_MAX: u64 = 4 * KIB as u64;
-/// Segment files kept for their next use; writing over old blocks spares the file system its own journal.
+/// The maximum number of WAL files kept for reuse. Overwriting existing blocks avoids file system journal writes.
 pub const WAL_SPARE_SEGMENTS_MAX: usize = 2;
-/// Head bytes of all shards of a node, raw; past it the fullest is sealed.
+/// The limit on the total raw size of a node's heads. Above it, the largest head is sealed.
 pub const HEAD_BYTES_MAX: usize = 128 * MIB;
-/// Raw bytes of heads that are cut and not yet in registered segments, of one node: several heads for each thread that seals,
-/// and half of what waits to be cut. At it no further head is cut for want of memory; where all heads outgrow
-/// `HEAD_BYTES_MAX` and this, what clients send is held back, and refused once they do by as much again.
+/// The limit on the raw bytes that a node is sealing: several heads per sealing thread, and half of `HEAD_BYTES_MAX`. At this limit, memory
+/// pressure starts no further seals. If all heads together exceed `HEAD_BYTES_MAX` plus this, writes are throttled, and once they exceed it
+/// by the same amount again, writes are refused.
 pub const SEALING_BYTES_MAX: usize = 64 * MIB;
-/// Raw bytes that a node takes in a second, all its replicas together, where the next would be refused for want of memory, and
-/// the more the further it is from there: any machine seals as much, and heads settle where what is taken is what is sealed.
+/// The raw ingest rate of a node, over all its replicas, at the point where writes would be refused for lack of memory. The allowed rate is
+/// higher the further the node is from that point. Any host can seal this fast, so heads settle at the size where ingest equals sealing.
 pub const HELD_BACK_BYTES_PER_SECOND: u64 = 4 * MIB as u64;
-/// How long an entry is held back; one that would have to wait for longer is refused, and sent again.
+/// The maximum throttling delay of an entry. One that would wait longer is refused and sent again.
 pub const HELD_BACK_MAX: Duration = Duration::from_secs(1);
-/// The wait before an entry that a leader had no room for is sent again.
+/// The delay before resending an entry that a leader refused because of backpressure.
 pub const BUSY_RETRY: Duration = Duration::from_millis(200);
-/// The wait before a seal that a full disk refused is tried again.
+/// The delay before retrying a seal that failed on a full disk.
 pub const SEAL_RETRY: Duration = Duration::from_secs(5);
-/// Age, in shard time, at which a head is sealed although small.
+/// The age, in shard time, at which even a small head is sealed.
 pub const HEAD_AGE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// Raw bytes of one sealed block.
+/// The target raw size of a sealed block.
 pub const BLOCK_RAW_BYTES: usize = 4 * MIB;
-/// Raw bytes of one frame of a block.
+/// The maximum raw size of one frame in a block.
 pub const BLOCK_FRAME_RAW_BYTES_MAX: usize = MIB;
-/// First bytes of a sealed block that are read at once: its directory, streams and all that is small come first, and of most
-/// blocks little else is needed.
+/// The size of the first read of a sealed block. Its directory, streams and other small parts come first, and most blocks need little else.
 pub const BLOCK_FRONT_BYTES: usize = 16 * KIB;
-/// Rows of one block, so that lines of no bytes do not make it endless.
+/// The maximum number of rows per block, which bounds blocks of empty lines.
 pub const BLOCK_ROWS_MAX: usize = 131_072;
-/// Lines of a block that share a template are stored by it from this many on.
+/// The minimum number of lines in a block that must share a template for it to be used.
 pub const TEMPLATE_ROWS_LEAST: u32 = 4;
-/// Templates of one block: no more have rows enough. Their numbers fit two bytes.
+/// The maximum number of templates per block, which follows from the minimum rows per template. Template numbers fit in two bytes.
 pub const TEMPLATES_MAX: usize = BLOCK_ROWS_MAX / TEMPLATE_ROWS_LEAST as usize;
-/// Variables of one template.
+/// The maximum number of variables per template.
 pub const TEMPLATE_VARIABLES_MAX: usize = 255;
-/// Variables of all rows of one block: each takes at least a byte of its line, and all but the last row keep within
+/// The maximum number of variable values in a block. Each takes at least one byte of its line, and all rows but the last fit in
 /// `BLOCK_RAW_BYTES`.
 pub const BLOCK_VALUES_MAX: usize = BLOCK_RAW_BYTES + TEMPLATE_VARIABLES_MAX;
-/// Metadata fields of all rows of one block; intake adds one to those that a client sent.
+/// The maximum number of metadata fields in a block. Ingest adds one field per record to those that the client sent.
 pub const BLOCK_FIELDS_MAX: usize = BLOCK_ROWS_MAX * (METADATA_FIELDS_MAX + 1);
-/// All columns of one block, inflated: lines and metadata of the last record may exceed `BLOCK_RAW_BYTES`, and times,
-/// lengths and streams come on top.
+/// The maximum decompressed size of all columns of a block. The last record may exceed `BLOCK_RAW_BYTES`, and timestamps, lengths and
+/// streams come on top.
 pub const BLOCK_INFLATED_BYTES_MAX: usize = 64 * MIB;
-/// Raw bytes that a sealer holds inflated at once; a larger head is read several times.
+/// The maximum raw bytes that a sealer keeps decompressed at once. A larger head is read in several passes.
 pub const SEAL_RAW_BYTES_MAX: usize = 64 * MIB;
-/// Raw bytes that a segment has after its first merge, and those at which it is left as it is. Measured on a day of logs of
-/// 20 services, against `zstd -3`: segments of 0.5 MiB took 1.10, of 3 MiB 0.86, of 17 MiB 0.77, of 67 MiB 0.73. A restore
-/// holds whole segments in memory.
+/// The raw size of a segment after its first compaction, and the size at which it is no longer compacted.
+///
+/// Measured on one day of logs from 20 services, the size relative to `zstd -3` was 1.10 for segments of 0.5 MiB, 0.86 for 3 MiB, 0.77 for
+/// 17 MiB and 0.73 for 67 MiB. A restore keeps whole segments in memory.
 pub const MERGED_BYTES: (u64, u64) = (32 * MIB as u64, 128 * MIB as u64);
-/// Only a segment that grows so many times by it is merged to the lesser size.
+/// A segment is compacted to the smaller size in `MERGED_BYTES` only if it grows by at least this factor.
 pub const MERGE_GROWTH_LEAST: u64 = 4;
-/// Segments that one merge takes: of each a file is open and a block in memory.
+/// The maximum number of input segments of one compaction. Each needs an open file and one block in memory.
 pub const MERGE_SEGMENTS_MAX: usize = 128;
-/// Segments that are merged where they are too many: as often as that one merge makes room for further seals.
+/// The number of segments compacted at once if a shard has too many, so that one compaction makes up for several further seals.
 pub const MERGE_SEGMENTS_LEAST: usize = 8;
-/// Segments of one shard past which they are merged whatever else there is to do: sixteen shards of as many are 2,000 files
-/// that a query looks at.
+/// The number of segments in a shard above which they are compacted regardless of other work. With 16 shards, a query then checks 2,000
+/// files.
 pub const SEGMENTS_PER_SHARD: usize = 125;
-/// Time between the newest records of segments that are merged, at most: what retention ends goes by so much later.
+/// The maximum time between the newest records of segments that are compacted together. Retention may delete records this much later.
 pub const MERGE_WINDOW: Duration = Duration::from_secs(24 * 3600);
-/// Segments that what retention keeps of a shard makes at least, by time and by bytes: so exactly is it kept.
+/// The minimum number of segments that a shard's retained data spans, by time and by size. This sets the precision of retention.
 pub const MERGES_KEPT: u32 = 8;
-/// Messages with ticks between two looks of a leader at what of a shard at rest can be merged.
+/// The number of tick messages between a leader's checks for compaction of an idle shard.
 pub const MERGE_TICKS: u64 = 5;
-/// The wait after a merge that the disk refused.
+/// The delay after a compaction failed with a disk error.
 pub const MERGE_RETRY: Duration = Duration::from_secs(300);
-/// How long no record may have come before a head is sealed although it is young and has room: queries read sealed blocks
-/// faster, and a node that starts replays less.
+/// The idle time after which a head is sealed even if it is neither old nor full. Queries read sealed blocks faster, and a restart replays
+/// less.
 pub const HEAD_REST: Duration = Duration::from_secs(20);
-/// Raw bytes of a head that is sealed for that: each seal writes the idempotency keys as well, which is not done for a trickle.
+/// The minimum raw size of a head that is sealed for being idle. Each seal also writes the idempotency keys, which is too costly for a
+/// trickle of records.
 pub const HEAD_REST_BYTES: u64 = 256 * KIB as u64;
-/// Idempotency keys in one frozen piece of their log: what a snapshot shares instead of copying.
+/// The number of idempotency keys per immutable chunk. Snapshots share chunks instead of copying them.
 pub const KEYS_PER_CHUNK: usize = 4_096;
-/// Batches in one piece of a head: what a reader shares instead of copying.
+/// The number of batches per chunk of a head. Readers share chunks instead of copying them.
 pub const BATCHES_PER_CHUNK: usize = 256;
-/// Small batches of a head that become one. Of requests of one record each would otherwise take a thousand bytes and a step of
-/// every query.
+/// The number of small batches in a head that are joined into one. Otherwise each single-record request would cost a thousand bytes and one
+/// step of every query.
 pub const JOINED_BATCHES: usize = 64;
-/// What a batch takes up to which it is joined with its neighbours: the first time, and once more. What is larger is read as fast as
-/// it would be in one piece.
+/// The maximum size of a batch that is joined with its neighbours, in the first and second round. Larger batches would not read faster if
+/// joined.
 pub const JOINED_BYTES_MAX: [u64; 2] = [3 * KIB as u64, 24 * KIB as u64];
-/// Raw bytes of a batch up to which it is joined: together they make a mebibyte, which is read at once.
+/// The maximum raw size of a batch that is joined. A joined batch is then at most 1 MiB, which is read at once.
 pub const JOINED_RAW_BYTES_MAX: u64 = 16 * KIB as u64;
-/// Sub-batches of one entry: one per request that an ingester coalesced.
+/// The maximum number of sub-batches per entry. There is one for each request that the ingester coalesced.
 pub const SUB_BATCHES_MAX: usize = 1_024;
-/// How long, in shard time, a stream without a record counts as active once its tenant is at its bound.
+/// How long, in shard time, a stream without new records counts as active once its tenant is at the stream limit.
 pub const STREAM_LIFE: Duration = Duration::from_secs(2 * 3600);
-/// Tenants with active streams in one shard.
+/// The maximum number of tenants with active streams in one shard.
 pub const TENANTS_PER_SHARD_MAX: usize = 1_024;
-/// One value of a snapshot file: redb rounds values up to powers of two.
+/// The maximum size of a value in a snapshot file. redb rounds value sizes up to a power of two.
 pub const SNAPSHOT_VALUE_BYTES_MAX: usize = 60 * KIB;
-/// The index of one segment.
+/// The maximum size of a segment's index.
 pub const SEGMENT_INDEX_BYTES_MAX: usize = 256 * MIB;
-/// What redb may keep of one open file in memory.
+/// The size of redb's cache for each open file.
 pub const REDB_CACHE_BYTES: usize = MIB;
 
-// A node.
+// Node defaults and memory.
 
-/// The port of the HTTP listener where nothing is configured; the one that Loki's clients know.
+/// The default HTTP port, the same as Loki's.
 pub const HTTP_PORT: u16 = 3_100;
-/// Memory a node plans with where nothing is configured.
+/// The default memory limit of a node.
 pub const MEMORY_BYTES: u64 = 512 * MIB as u64;
-/// Least memory a node can plan with: a request, its inflated form and the queues of one peer.
+/// The minimum memory limit: enough for one request, its decompressed form and the queues of one peer.
 pub const MEMORY_BYTES_MIN: u64 = 128 * MIB as u64;
-/// Requests have one part of so many of a node's memory, until a majority has what they brought.
+/// Ingest requests get 1/N of a node's memory. A request is charged until a majority has stored it.
 pub const MEMORY_OF_REQUESTS: u64 = 4;
-/// Of what that leaves, queries have one part of so many.
+/// Queries get 1/N of the memory that is not for ingest requests.
 pub const MEMORY_OF_QUERIES: u64 = 3;
-/// Of the same, heads have one part of so many. Packed, the lines that they may hold take a fifth of it.
+/// Heads get 1/N of the memory that is not for ingest requests. Compressed, the lines that they may hold take a fifth of that.
 pub const MEMORY_OF_HEADS: u64 = 4;
-/// Of the same, idempotency keys have one part of so many: at 512 MiB those of the last million requests.
+/// Idempotency keys get 1/N of the memory that is not for ingest requests. At 512 MiB, that covers the last million requests.
 pub const MEMORY_OF_KEYS: u64 = 6;
-/// What requests have at least: a largest one, as it was sent and inflated.
+/// The minimum memory for ingest requests: the largest request, both as sent and decompressed.
 pub const REQUEST_MEMORY_BYTES_LEAST: u64 = (REQUEST_BYTES_MAX + REQUEST_INFLATED_BYTES_MAX) as u64;
 
-// Retention and room on the disk.
+// Retention and disk space.
 
-/// The least and the longest time that records can be kept for.
+/// The minimum and maximum retention age.
 pub const RETENTION_AGE_BOUNDS: (Duration, Duration) =
     (Duration::from_secs(1), Duration::from_secs(36_500 * 24 * 3600));
-/// The least number of sealed bytes that a cluster can be told to keep.
+/// The minimum retention size, in sealed bytes.
 pub const RETENTION_BYTES_MIN: u64 = MIB as u64;
-/// Rules of the retention: each is matched against every stream that a query meets.
+/// The maximum number of retention rules. Each is matched against every stream that a query reads.
 pub const RETENTION_RULES_MAX: usize = 64;
-/// Messages with ticks between two looks of a leader at what its shard may drop.
+/// The number of tick messages between a leader's checks for expired data.
 pub const RETENTION_TICKS: u64 = 5;
-/// The wait before a file is removed again that a copy held when retention was through with it.
+/// The delay before retrying to delete an expired file that was leased to a transfer.
 pub const LEASED_RETRY: Duration = Duration::from_secs(30);
-/// Used part of the disk, in percent, at which a node warns, and at which it refuses ingest: a few minutes of sealing,
-/// snapshots and the log's own growth still fit.
+/// The disk usage percentages at which a node warns and at which it refuses ingest. They leave space for a few minutes of sealing,
+/// snapshots and WAL growth.
 pub const DISK_PERCENT: (u64, u64) = (85, 95);
-/// Free bytes above which it does neither, whatever the percent: a log of the usual size fits several times.
+/// The free bytes above which the two thresholds of `DISK_PERCENT` do not apply. A WAL of the usual size fits several times.
 pub const DISK_FREE: (u64, u64) = (32 << 30, 4 << 30);
-/// Time between two looks at how full the disk is.
+/// The interval between checks of disk usage.
 pub const DISK_LOOK: Duration = Duration::from_secs(1);
 
-// Copies of snapshots between nodes.
+// Snapshot transfers.
 
-/// One piece of a file that is copied: one frame, so that appends go between any two of them.
+/// The size of a transfer chunk: one frame, so that Raft appends can be sent between any two chunks.
 pub const TRANSFER_CHUNK_BYTES: usize = FRAME_BYTES_MAX;
-/// Bytes of a segment, or of the copy of a file, that are written before they are made durable: a sync of more would hold
-/// up those of the WAL.
+/// The interval, in bytes, at which a segment or a transferred file is synced while it is written. Larger syncs would delay WAL syncs.
 pub const FILE_SYNC_BYTES: u64 = MIB as u64;
-/// Pieces of one copy that were asked for and are not on the disk yet.
+/// The maximum number of chunks per transfer that are requested but not yet written.
 pub const TRANSFER_CHUNKS_IN_FLIGHT: usize = 2;
-/// What one node copies from others in a second, all shards together, and again what it serves, while it stores records:
-/// a fifth of a gigabit link. While it stores none nothing waits for a copy, and there is no such bound.
+/// A node's transfer rate limit while it is storing records: a fifth of a gigabit link. It covers all shards and applies separately to
+/// fetching and serving. Without ingest, transfers delay nothing and are not limited.
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 24 * MIB as u64;
-/// How long after its last record a node counts as storing none.
+/// How long after its last stored record a node counts as idle, which lifts the transfer rate limit.
 pub const TRANSFER_ALONE_AFTER: Duration = Duration::from_secs(1);
-/// What may be copied at once after a pause, above that.
+/// The burst size of the transfer rate limit.
 pub const TRANSFER_BURST_BYTES: u64 = MIB as u64;
-/// Shards that one node copies at once; the others wait.
+/// The maximum number of shards that a node fetches at once. The others wait.
 pub const TRANSFERS_RUNNING_MAX: usize = 4;
-/// Requests of copying nodes that one node reads its disk for at once; more are asked to come again, which costs them
-/// `TRANSFER_RETRY`: room for all that four nodes ask for at once.
+/// The maximum number of concurrent disk reads for other nodes' transfers, enough for four nodes at full speed. Further requests are
+/// refused and retried after `TRANSFER_RETRY`.
 pub const TRANSFER_READS_MAX: usize = 4 * TRANSFERS_RUNNING_MAX * TRANSFER_CHUNKS_IN_FLIGHT;
-/// How long after its last use a lease holds the files of a snapshot.
+/// How long after its last use a lease protects a snapshot's files.
 pub const TRANSFER_LEASE: Duration = Duration::from_secs(120);
-/// The same where the replica has left the node, which can hold another of the shard only when the files are gone. A copy
-/// that goes on asks for a piece more often.
+/// Like `TRANSFER_LEASE`, but after the replica has left the node, which cannot host the shard again until the files are deleted. An active
+/// transfer requests chunks more often than this.
 pub const TRANSFER_LEASE_LEFT: Duration = Duration::from_secs(20);
-/// Leases of one node; a node that copies has one for each shard.
+/// The maximum number of leases that a node grants. A fetching node has one per shard.
 pub const TRANSFER_LEASES_MAX: usize = 64;
-/// Segments of a snapshot that can be copied: its manifest is one message.
+/// The maximum number of segments in a snapshot that can be transferred, because its manifest is one message.
 pub const TRANSFER_SEGMENTS_MAX: usize = 65_536;
-/// Nodes that one copy may be made from.
+/// The maximum number of source nodes for one transfer.
 pub const TRANSFER_SOURCES_MAX: usize = 8;
-/// Time for a source to answer with a piece of a file.
+/// The timeout for a chunk request.
 pub const TRANSFER_CHUNK_DEADLINE: Duration = Duration::from_secs(12);
-/// Time for a source to read and hash its newest snapshot.
+/// The timeout for a manifest request, for which the source reads and hashes its newest snapshot.
 pub const TRANSFER_MANIFEST_DEADLINE: Duration = Duration::from_secs(60);
-/// The wait after every source failed once, and before a busy one is asked again.
+/// The delay after every source has failed once, and before retrying a busy source.
 pub const TRANSFER_RETRY: Duration = Duration::from_secs(1);
-/// How often each source may fail before a file is copied; then the copy is given up, and what it has stays on the disk.
+/// The number of failures per source without completing a file after which a transfer fails. Fetched data stays on disk.
 pub const TRANSFER_ROUNDS_MAX: u32 = 5;
-/// Bytes of leaders' segments that wait in one node to be proven. A larger segment is not fetched.
+/// The maximum bytes of segments fetched from leaders that await verification on one node. A larger segment is not fetched.
 pub const FETCHED_BYTES_MAX: usize = 32 * MIB;
-/// How long a follower waits for its leader's segment before it encodes its own. A large merge takes seconds.
+/// How long a follower waits for its leader's segment before it encodes its own. A large compaction takes seconds.
 pub const FETCHED_WITHIN: Duration = Duration::from_secs(10);
-/// Time between two questions to a leader that still writes the segment.
+/// The interval for polling a leader that is still writing the segment.
 pub const FETCHED_POLL: Duration = Duration::from_millis(50);
-/// Time between two looks of a copy that waits.
+/// The tick interval of a waiting transfer.
 pub const TRANSFER_TICK: Duration = Duration::from_millis(250);
 
-// Reading files through, to find damage before a reader does.
+// Scrubbing, which finds damage before a reader does.
 
-/// What one node reads through in a second, all shards together: little beside what a disk gives to those who wait for it.
+/// A node's scrub rate over all shards. It is small compared with disk throughput, so foreground reads are not delayed.
 pub const SCRUB_BYTES_PER_SECOND: u64 = 16 * MIB as u64;
-/// One piece of a file that is read through: it bounds how long a folder is taken.
+/// The size of one scrub read, which bounds how long the shard's directory is locked.
 pub const SCRUB_PIECE_BYTES: usize = MIB;
-/// The wait before the first round of a replica's life: a node that starts has more urgent things to read.
+/// The delay before a replica's first scrub round, because a starting node has more urgent reads.
 pub const SCRUB_FIRST_AFTER: Duration = Duration::from_secs(3);
-/// The pause between two rounds of a replica.
+/// The pause between a replica's scrub rounds.
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(600);
-/// The wait before a repair that failed is tried again.
+/// The delay before retrying a failed repair.
 pub const REPAIR_RETRY: Duration = Duration::from_secs(15);
-/// Least time between two looks at a file that reads find damaged.
+/// The minimum interval between two checks of a file that reads report as damaged.
 pub const SUSPECT_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// Files of one shard that wait to be looked at; a round finds what was left out.
+/// The maximum number of a shard's files that wait to be checked. The next scrub round finds any others.
 pub const SUSPECTS_MAX: usize = 1_024;
 
 // Backups.
 
-/// Time between two looks of the schedule of backups.
+/// The interval at which the backup schedule is checked.
 pub const BACKUP_TICK: Duration = Duration::from_secs(2);
-/// Time from one scheduled backup to the next where nothing is configured.
+/// The default interval between scheduled backups.
 pub const BACKUP_EVERY: Duration = Duration::from_secs(6 * 3_600);
-/// Least and most time between two scheduled backups.
+/// The minimum and maximum interval between scheduled backups.
 pub const BACKUP_EVERY_BOUNDS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30 * 86_400));
-/// Least and most backups that a schedule keeps.
+/// The minimum and maximum number of scheduled backups to keep.
 pub const BACKUP_KEEP_BOUNDS: (u64, u64) = (1, 10_000);
-/// Backups that a schedule keeps where nothing is configured: a week of one every six hours.
+/// The default number of scheduled backups to keep: one week at the default interval.
 pub const BACKUP_KEEP: u64 = 28;
-/// The wait after a scheduled backup failed.
+/// The delay after a scheduled backup failed.
 pub const BACKUP_RETRY: Duration = Duration::from_secs(60);
-/// The URL of a store.
+/// The maximum size of a backup store's URL.
 pub const BACKUP_URL_BYTES_MAX: usize = 4 * KIB;
-/// How often a request to a bucket is tried again.
+/// The maximum number of retries of a request to a bucket.
 pub const BACKUP_STORE_RETRIES: usize = 8;
-/// How long that is done.
+/// The maximum total time for those retries.
 pub const BACKUP_STORE_PATIENCE: Duration = Duration::from_secs(60);
-/// Shards that one backup reads at once: each is a file under way, and a piece of it in memory.
+/// The number of shards that a backup reads concurrently. Each has one upload in progress, with a part of it in memory.
 pub const BACKUP_SHARDS_AT_ONCE: usize = 2;
-/// A piece of a file that is uploaded; object stores take no less than 5 MiB.
+/// The size of a multipart upload part. Object stores require at least 5 MiB.
 pub const BACKUP_PART_BYTES: usize = 8 * MIB;
-/// Pieces of one file that are on their way to the store.
+/// The maximum number of parts of one file that are in flight to the store.
 pub const BACKUP_PARTS_IN_FLIGHT: usize = 2;
-/// How long a leader may take to seal a shard and write its snapshot before it asks to be asked again.
+/// How long a leader tries to seal a shard and write its snapshot before it responds that it is busy.
 pub const BACKUP_SEAL_WAIT: Duration = Duration::from_secs(45);
-/// Time between two proposals of a seal that a backup waits for.
+/// The interval between seal proposals while a backup waits.
 pub const BACKUP_SEAL_POLL: Duration = Duration::from_millis(500);
-/// Seals for backups that one node waits for at once; more are asked to come again.
+/// The maximum number of concurrent seal requests for backups on one node. Further ones are refused and retried.
 pub const BACKUP_SEALS_MAX: usize = 16;
-/// Time for a leader to answer that a shard is sealed.
+/// The timeout for a backup's seal request to a leader.
 pub const BACKUP_SEAL_DEADLINE: Duration = Duration::from_secs(120);
-/// How often a shard of a backup is begun anew, where its leader changed or did not answer.
+/// The number of attempts to back up a shard whose leader changes or does not respond.
 pub const BACKUP_SHARD_ATTEMPTS: u32 = 30;
-/// The wait before that.
+/// The delay between those attempts.
 pub const BACKUP_SHARD_RETRY: Duration = Duration::from_secs(1);
-/// How often it is begun anew because of a segment that is not whole and has no other copy: a node that was restarted
-/// meanwhile has forgotten what it leased.
+/// The number of attempts if a segment is damaged or missing and has no other replica. A retry helps if the node restarted and lost its
+/// leases.
 pub const BACKUP_UNFIT_ATTEMPTS: u32 = 3;
-/// A backup that takes longer is given up; what it uploaded is found by the next.
+/// The timeout for a backup. The next backup reuses the objects already uploaded.
 pub const BACKUP_RUN_MAX: Duration = Duration::from_secs(3 * 86_400);
-/// Age up to which a file that no manifest names is taken for present.
+/// The maximum age at which a backup reuses an object that no manifest references.
 pub const BACKUP_REUSE_AGE: Duration = Duration::from_secs(3 * 86_400);
-/// Least age at which a file that no manifest names is removed, and a retired manifest with it.
+/// The minimum age at which unreferenced objects and retired manifests are deleted.
 pub const BACKUP_SAFETY: Duration = Duration::from_secs(7 * 86_400);
-/// A manifest in bytes: a million segments.
+/// The maximum size of a backup manifest, enough for a million segments.
 pub const BACKUP_MANIFEST_BYTES_MAX: usize = 256 * MIB;
-/// Raw bytes at which a request of a restore is closed.
+/// The raw size at which a restore request is closed.
 pub const RESTORE_REQUEST_RAW_BYTES: usize = 2 * MIB;
-/// Shards of a backup that a restore reads at once: a segment of each is in memory, inflated, of up to twice the greater of
+/// The number of shards that a restore reads concurrently. Each keeps one decompressed segment in memory, of up to twice the larger of
 /// `MERGED_BYTES`.
 pub const RESTORE_SHARDS_AT_ONCE: usize = 2;
-/// Tenants or tokens in one request of a restore. Each is a command of the metadata group, and the client must not time out.
+/// The maximum number of tenants or tokens per restore request. Each is one metadata command, and the client must not time out.
 pub const RESTORE_ACCESS_BATCH: usize = 32;
-/// The body of such a request: JSON may write each byte of a grant as six.
+/// The maximum body size of such a request. JSON may escape each byte of a grant as six.
 pub const RESTORE_ACCESS_BYTES_MAX: usize = RESTORE_ACCESS_BATCH * 8 * TOKEN_GRANT_BYTES_MAX;
-/// Time in which a node that follows the metadata group has applied what is committed: several heartbeats.
+/// How long to wait for a node's metadata replica to apply all committed entries: several heartbeats.
 pub const ACCESS_APPLIED_WITHIN: Duration = Duration::from_secs(5);
-/// Time between two checks whether it has.
+/// The polling interval during that wait.
 pub const ACCESS_APPLIED_POLL: Duration = Duration::from_millis(50);
-/// Time between two notes of how far a restore has come.
+/// The interval at which a restore saves its progress.
 pub const RESTORE_NOTE_EVERY: Duration = Duration::from_secs(2);
 
 const _: () = assert!(BACKUP_REUSE_AGE.as_secs() + BACKUP_RUN_MAX.as_secs() < BACKUP_SAFETY.as_secs());

@@ -1,10 +1,10 @@
-//! Conditions on the labels of a stream, as data. Queries select streams by them, and retention hides some.
+//! Label matchers as plain data. Queries use them to select streams, and retention rules use them to hide streams.
 //!
-//! Nothing here is compiled: `query` does that, and writes them as LogQL.
+//! `query` compiles them and formats them as LogQL.
 
 use serde::{Deserialize, Serialize};
 
-/// How a label is compared.
+/// A label matcher's operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MatchOp {
     /// `=`
@@ -17,22 +17,18 @@ pub enum MatchOp {
     NotMatches,
 }
 
-/// One condition on a label; an absent label has the empty value.
+/// A condition on one label. An absent label has the empty value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Matcher {
-    /// The label.
     pub name: String,
-    /// How.
     pub op: MatchOp,
-    /// With what.
     pub value: String,
 }
 
 impl MatchOp {
-    /// All.
     pub const ALL: [Self; 4] = [Self::Equal, Self::NotEqual, Self::Matches, Self::NotMatches];
 
-    /// What holds where this one does not.
+    /// Returns the opposite operator.
     #[must_use]
     pub fn negated(self) -> Self {
         match self {
@@ -43,7 +39,7 @@ impl MatchOp {
         }
     }
 
-    /// As LogQL writes it.
+    /// Returns the operator in LogQL syntax.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Equal => "=",

@@ -1,200 +1,198 @@
-//! Planted bugs, by which the simulation is measured: each breaks one promise in one place, and an oracle must see it.
+//! Mutants: deliberately planted bugs that measure how good the simulation is. Each violates one guarantee in one place, and an oracle must
+//! detect it.
 //!
-//! Compiled only with debug assertions, so a release build has none. A site asks `mutant!(Name)` whether that bug is the
-//! planted one; in a release build the answer is the constant `false`. The bugs are in our own code around raft-rs,
-//! never inside it, and no assertion beside them trips first: what goes wrong must show as a broken promise.
+//! They are compiled only with debug assertions. Code calls `mutant!(Name)` to check whether that bug is active, and in a release build
+//! this is the constant `false`. The bugs are in Millpond's code around raft-rs, never inside it. No nearby assertion may fail first,
+//! because the bug must show up as a violated guarantee.
 //!
-//! The planted bug is a global, the only one. A site may be a pure function deep in the core, and handing a choice of
-//! bug down to it would change every signature on the way, also in the product. A process runs one simulation.
-//!
-//! It does not know what the sites do.
+//! The active mutant is the crate's only global variable. A bug may be in a pure function deep in the core, and passing the choice down
+//! would change every signature on the way, including in production code. Each process runs one simulation.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A bug that may be planted.
+/// A bug that can be planted.
 ///
-/// Each says what is broken, which promise that breaks, and what must happen for anybody to see it.
+/// Each variant documents the bug, its consequence, and the conditions that trigger it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// A group commit syncs before it writes instead of after, so the last group is told durable out of the page
-    /// cache. An acknowledged record is lost, or a follower falls behind what its leader knows it has and stays there.
-    /// Seen when a node loses power; all at once lose the record.
+    /// A group commit syncs before it writes, so the last group is acknowledged from the page cache. An acknowledged record is lost, or a
+    /// follower stays permanently behind the index that its leader recorded for it. Triggered by a power loss on a node. The record is lost
+    /// if all nodes lose power at once.
     AckBeforeSync,
-    /// The hard state is never written. A node forgets its term and its vote: two leaders of one term. Seen when voters
-    /// end, however, all at once or between their vote and the first entry of the new leader.
+    /// The hard state is never written. A node forgets its term and vote, which allows two leaders in one term. Triggered when voters stop
+    /// for any reason, all at once or between their vote and the new leader's first entry.
     HardStateDropped,
-    /// A snapshot leaves the idempotency keys out. A retry is stored again, or by some replicas only. Seen when a
-    /// request is repeated after a seal that covers it and a restart that begins with its snapshot.
+    /// Snapshots omit the idempotency keys. A retry is stored twice, possibly on only some replicas. Triggered by repeating a request after
+    /// a seal that covers it and a restart from that snapshot.
     KeysNotInSnapshot,
-    /// A part is known as soon as the first part of its request is. The later parts of a request are acknowledged and
-    /// not stored. Seen with any request of more than one part for a shard.
+    /// Every part of a request counts as a duplicate once its first part is stored. Later parts are acknowledged but not stored. Triggered
+    /// by any request with more than one part for a shard.
     KeyWithoutPart,
-    /// A completion is taken for every write given out so far, also for those that have not begun. A follower answers
-    /// for what it does not have, a leader counts itself too early. Seen when a node ends, however, with a second write
-    /// waiting behind the first.
+    /// A write completion is applied to all writes issued so far, even those that have not started. A follower acknowledges entries that it
+    /// does not have, and a leader counts itself too early. Triggered when a node stops for any reason with a second write queued behind
+    /// the first.
     PersistedOutOfOrder,
-    /// A replica goes by the highest write that was ever completed under its name. Numbers begin anew with each life,
-    /// so in every life of its actor but the first each completion is taken for every write given out so far. Seen as
-    /// `PersistedOutOfOrder`, once a replica was restarted inside a process that goes on.
+    /// A replica uses the highest write number completed by any of its incarnations. Numbers restart with each incarnation, so after the
+    /// first, each completion is applied to all writes issued so far. Triggered like `PersistedOutOfOrder`, after a replica actor restarts
+    /// within a running process.
     StaleIncarnation,
-    /// Recovery passes truncations over and keeps of two entries at one index the first. A suffix that a new leader
-    /// replaced is back: a committed entry changes on one replica. Seen when a leader was cut off with entries of its
-    /// own, followed another, and its process restarts before that part of the log is trimmed.
+    /// Recovery ignores truncations and keeps the first of two entries at the same index. A suffix that a new leader replaced reappears, so
+    /// a committed entry changes on one replica. Triggered when a partitioned leader with uncommitted entries follows a new leader and then
+    /// restarts before that part of the Raft log is trimmed.
     TruncateIgnored,
-    /// At the trim point `Storage::term` answers the term of the last entry. A follower that has exactly what was
-    /// trimmed is told that it does not fit, and never catches up. Seen when a follower is away over a seal and then
-    /// over a change of leader.
+    /// At the trim point, `Storage::term` returns the term of the last entry. A follower whose Raft log ends exactly at the trim point is
+    /// treated as mismatched and never catches up. Triggered when a follower is absent during a seal and then a leader change.
     TermAtTrim,
-    /// Recovery carries the tail over into a new segment and syncs neither. A crash before the next group loses records
-    /// that were durable. Seen when a node loses power soon after it started, before it wrote anything: storms.
+    /// Recovery rewrites the tail into a new WAL file but syncs neither the records nor the header. A crash before the next group commit
+    /// loses durable records. Triggered by a power loss soon after startup, before the first write, as in a series of rapid crashes.
     TailUnsynced,
-    /// Recovery takes the segment of the highest file number for the last, whatever its generation, as if files were
-    /// never used again. It goes on from stale records, and durable ones that came after are gone. Seen from the third
-    /// restart of a node on, or once a segment was recycled.
+    /// Recovery picks the WAL file with the highest number as the tail instead of the highest generation, as if files were never reused. It
+    /// continues from stale records and loses later durable ones. Triggered from a node's third restart on, or once a WAL file has been
+    /// recycled.
     GenerationIgnored,
-    /// A leader answers reads without asking a majority whether it still leads. A query misses what was acknowledged
-    /// before it. Seen when a leader is cut off and asked, or has just been elected and not applied its log.
+    /// A leader serves reads without confirming its leadership with a majority. A query misses records acknowledged before it. Triggered by
+    /// a read on a partitioned leader, or on a new leader that has not applied its Raft log.
     ReadWithoutIndex,
-    /// A restored shard gives out offsets from the last one of its newest segment on, which is taken. Offsets differ
-    /// between replicas and the record at the seam is not found. Seen after a restart that begins with a snapshot.
+    /// A restored shard reuses the last offset of its newest segment. Offsets differ between replicas, and the record at the boundary
+    /// cannot be found. Triggered by a restart from a snapshot.
     OffsetsReused,
-    /// A segment gets its name and its place in the manifest before its bytes are synced. Acknowledged records are lost
-    /// with the log trimmed behind them. Seen when a node loses power after a seal, at any time.
+    /// A segment is renamed and registered without being synced. Acknowledged records are lost once the Raft log is trimmed. Triggered by a
+    /// power loss at any time after a seal.
     SegmentUnsynced,
-    /// A seal cuts the whole head where an earlier one is still being written, instead of going on behind it. That
-    /// replica holds the records of the earlier seal twice. Seen on a replica that meets two seals in a row: it was away
-    /// over both, or seals slowly.
+    /// A seal takes the whole head while an earlier seal is still being written, instead of starting after it. That replica has the earlier
+    /// seal's records twice. Triggered when a replica handles two seals in a row, because it was absent for both or seals slowly.
     SealCutElsewhere,
-    /// The receiving end counts the bytes that it took off itself, instead of going by the sender's count. Credit of
-    /// lost frames, and what an earlier life took off, never comes back: the link stands still. Seen when frames are
-    /// lost, or a peer restarts, and a credit's worth of bytes follows.
+    /// A link's receiver counts consumed bytes itself instead of using the sender's count. Credit for lost frames and for bytes consumed by
+    /// an earlier incarnation is never returned, so the link stalls. Triggered when frames are lost or a peer restarts, and a full credit
+    /// window of data follows.
     CreditNotReturned,
-    /// A tail that is woken by records of a new leader goes on at the end of the shard. It has a gap. Seen when
-    /// leadership moves while a tail is open and records come.
+    /// A tail that is woken by a new leader's records resumes at the end of the shard, leaving a gap. Triggered by a leader change while a
+    /// tail is open and records arrive.
     TailSkips,
-    /// The first entry of a term forgets the idempotency keys. What is sent again to a new leader is stored twice. Seen
-    /// when a leader falls with entries unanswered that outlive it.
+    /// The first entry of a term clears the idempotency keys. A retry sent to the new leader is stored twice. Triggered when a leader fails
+    /// with unacknowledged entries that are later committed.
     KeysForgottenByTerm,
-    /// The log is trimmed to a seal when its segment is written, before its snapshot is. A replica is left without
-    /// the entries between its last snapshot and its log, and does not start. Seen when a process ends, however, or the
-    /// snapshotter panics, between the two.
+    /// The Raft log is trimmed once a seal's segment is written, before its snapshot is. The replica lacks the entries between its last
+    /// snapshot and its Raft log, and cannot start. Triggered when the process stops or the snapshotter panics between the two steps.
     TrimBeforeSnapshot,
-    /// A data folder counts as a node's own whichever store it is. A wiped node comes back and votes, against what it
-    /// promised before: it is not turned away, and an acknowledged record may be lost. Seen when a node is wiped.
+    /// A node is accepted with any data directory, whatever its id. A wiped node rejoins and votes in conflict with its earlier votes, and
+    /// an acknowledged record may be lost. Triggered by wiping a node.
     WipedStoreVotes,
-    /// Neither a block nor the frames in it are held against their checksums. Damaged bytes are served. Seen when a
-    /// bit of a segment turns over in what compresses badly, and the record is read on that node.
+    /// Blocks and their frames are not checked against their checksums, so corrupt bytes are served. Triggered by a bit flip in poorly
+    /// compressible data of a segment, when the record is read on that node.
     DamageServed,
-    /// A follower answers an append when it was given to the log-writer. Its leader counts an entry that is on no disk.
-    /// Seen when the follower ends, however, within the time of one group commit.
+    /// A follower acknowledges an append as soon as it is sent to the WAL writer. The leader counts an entry that is not on disk. Triggered
+    /// when the follower stops for any reason during a group commit.
     FollowerAcksEarly,
-    /// An ingester takes an entry that is with a deposed leader for stored. A request is acknowledged and its records
-    /// were never committed. Seen when a leader is cut off from the majority with entries on their way to it.
+    /// An ingester treats an entry sent to a deposed leader as stored. The request is acknowledged although its records were never
+    /// committed. Triggered when a leader is partitioned from the majority while entries are in flight to it.
     DeposedLeaderTrusted,
-    /// A query goes on without a shard that does not answer, although its caller did not allow that. It misses what was
-    /// acknowledged. Seen when a shard has no leader for longer than a query waits.
+    /// A query omits an unresponsive shard although the caller did not allow partial results. It misses acknowledged records. Triggered
+    /// when a shard has no leader for longer than a query waits.
     MissingShardLeftOut,
-    /// A link does not notice that frames were lost. Whoever waits for an answer that will never come waits until the
-    /// deadline of the call: queries and tails hang for a minute. Seen when frames are lost on a link that stays up.
+    /// A link does not detect lost frames. A caller whose response was lost waits until its deadline, so queries and tails hang for a
+    /// minute. Triggered by frame loss on a link that stays up.
     LossUnnoticed,
-    /// Where a node comes back with an empty data folder and is taken as it is, the replicas that it had are not given up:
-    /// it starts them again under their old ids, without what they had promised. Seen when the store of a wiped node is
-    /// replaced.
+    /// When a node is readmitted with an empty data directory, its old replicas are not removed. It restarts them with their old ids but
+    /// without their votes and entries. Triggered by replacing the data directory of a wiped node.
     ReplicaIdReused,
-    /// A file that was copied from another node gets its name whether or not it has the hash that was announced. What was
-    /// damaged there, or torn here, is the state of a replica that nothing has happened to. Seen when replicas move while a
-    /// segment of their source is damaged, or when a node loses power in the middle of a copy.
+    /// A transferred file is installed without checking its hash against the manifest. A file that was damaged on the source or torn
+    /// locally becomes the state of a healthy replica. Triggered by moving a replica whose source has a damaged segment, or by a power loss
+    /// during a transfer.
     InstalledUnchecked,
-    /// A snapshot holds the members of its group as of the snapshot before it. A replica that begins with it goes by
-    /// members whose successors are in no log any more. Seen when members changed between two seals, and a replica
-    /// starts again, or anew, after the second.
+    /// A snapshot stores the group's membership as of the previous snapshot. A replica that starts from it uses outdated members, and the
+    /// later changes are not in any Raft log. Triggered when membership changes between two seals and a replica restarts or is created
+    /// after the second.
     MembersOfAnotherIndex,
-    /// A node lets a replica go as soon as its move is confirmed, before the group has left the joint configuration in which
-    /// it still counts. Where more nodes are away meanwhile, the group has no majority of its old voters and stands still.
-    /// Seen with every move of a replica whose node lives, by whoever compares the two.
+    /// A node removes a replica as soon as its move is confirmed, while it is still a voter in the joint configuration. If other nodes are
+    /// also down, the old voters have no majority and the group stalls. Triggered by every move from a live node, and detected by comparing
+    /// the node's replicas with the group's configuration.
     RemovedWhileJoint,
-    /// A merged segment takes the place of its sources and of the one behind them. What that held is nowhere. Seen with a
-    /// merge that another segment follows, by whoever reads on.
+    /// A compacted segment replaces its inputs and also the following segment, whose records are lost. Triggered by reading past a
+    /// compaction that has a following segment.
     NeighbourMergedAway,
-    /// A follower counts the records of its leader's segment and does not compare them. It keeps lines that nobody sent. Seen when a
-    /// leader lies.
+    /// A follower only counts the records in its leader's segment instead of comparing them. It keeps lines that no client sent. Triggered
+    /// when a leader serves a wrong segment.
     FetchedOnlyCounted,
-    /// A follower refuses its leader's segment and does not encode its own. Its head goes all the same. Seen when a leader lies.
+    /// A follower rejects its leader's segment and does not encode its own, but still drops its head. Triggered when a leader serves a
+    /// wrong segment.
     RefusedNotSealed,
-    /// A merge gives every line of a template the values of the first. Seen by the proof of any merge.
+    /// Compaction gives every line of a template the first line's values. Detected by the verification of any compaction.
     MergeRepeatsValues,
-    /// What was gathered for a query stays counted as held when its client leaves before the answer. The memory for queries grows
-    /// less with each, until none is left. Seen when a client leaves while its query runs, by whoever looks at what queries hold once
-    /// there are none.
+    /// A query's memory is not released if its client disconnects before the response. Each leak shrinks the query memory until none is
+    /// left. Triggered by a disconnect during a query, and detected by checking query memory once no queries run.
     LeftQueryHeld,
-    /// The frame that the reader of a tail had last stays counted as held when the tail ends. Seen when a tail ends that has shown
-    /// something, by whoever looks at what queries hold once there are none.
+    /// The memory of a tail's last frame is not released when the tail ends. Triggered by ending a tail that has sent records, and detected
+    /// by checking query memory once no queries run.
     LastFrameHeld,
-    /// An upgrade is finished whoever has not been upgraded. A node of the build before is told of a level that it does not know.
-    /// Seen when somebody asks for it early.
+    /// An upgrade is finalized although some nodes are not upgraded. A node with the older build receives a cluster version that it does
+    /// not support. Triggered by finalizing an upgrade early.
     UpgradeUnawaited,
-    /// A token that is revoked stays good. Seen when one is, by whoever still has it.
+    /// A revoked token stays valid. Triggered by using a token after its revocation.
     TokenNotRevoked,
-    /// What other nodes let in of a tenant is not counted. It sends its rate through each of them. Seen when a tenant is limited and
-    /// sends through several nodes.
+    /// A tenant's usage on other nodes is not counted, so it can send at its full rate through each node. Triggered when a rate-limited
+    /// tenant sends through several nodes.
     UsageUnheard,
-    /// A node goes on with an older copy of its data folder, and its peers let it. Others count on records and votes that it does
-    /// not have: replicas never agree again, or an acknowledged record is lost. Seen when such a copy is put back.
+    /// A node starts from a stale copy of its data directory, and its peers accept it. They rely on records and votes that it no longer
+    /// has, so replicas diverge permanently or an acknowledged record is lost. Triggered by restoring such a copy.
     OlderFolderAccepted,
-    /// A node whose log is gone starts as if nothing had been stored. Seen as `OlderFolderAccepted`, when a log goes alone.
+    /// A node whose WAL is missing starts as if it had stored nothing. Has the effects of `OlderFolderAccepted`. Triggered by losing only
+    /// the WAL.
     LostLogAccepted,
-    /// A node whose settings name another number of shards than the cluster has starts all the same. Records go elsewhere than
-    /// they are looked for. Seen when somebody changes it.
+    /// A node starts although its configured shard count differs from the cluster's. Records are stored in other shards than queries
+    /// search. Triggered by changing the setting.
     OtherShardsAccepted,
-    /// A second process with a copy of a node's folder takes the place of the one that runs. That is cut off, also when the other
-    /// has ended. Seen when a machine is cloned.
+    /// A second process with a copy of a node's data directory displaces the running one, which stays disconnected even after the second
+    /// one exits. Triggered by cloning a host.
     TwinTakesOver,
-    /// Records are judged by the clock of the node that takes them. Good ones are refused. Seen when that clock is far behind.
+    /// Timestamps are validated against only the receiving node's clock, so valid records are refused. Triggered when that clock is far
+    /// behind.
     OwnClockTrusted,
     /// A Fluent chunk is acknowledged although some of its records were refused. The sender discards it, and those records are lost.
-    /// Seen when a chunk has a stream more than its tenant may have.
+    /// Triggered by a chunk that exceeds its tenant's stream limit.
     DroppedRecordAcknowledged,
-    /// A label that a parser finds takes the place of a stored one of its name. Seen in any answer whose lines name a label
-    /// of their stream.
+    /// A label extracted by a parser overwrites a stored label of the same name. Triggered when a line contains a field named like one of
+    /// its stream's labels.
     ExtractedOverStored,
-    /// Of the alternatives of a line filter only the first is looked for. Seen where a line holds another.
+    /// A line filter checks only its first alternative. Triggered by a line that matches another alternative.
     FirstAlternativeAlone,
-    /// Counts of one series in two shards do not add up. Seen where a stream, or a sum, has records in both.
+    /// A series' counts from two shards are not added. Triggered when a stream or a sum has records in both.
     CountsNotAdded,
-    /// A window holds the time at which it begins. Seen where a record is exactly as old as the window is long.
+    /// A range window includes its start time. Triggered by a record whose age equals the window's length.
     WindowHoldsItsStart,
-    /// The labels that `group_left` and `group_right` name are not taken over. Seen where the one side has them.
+    /// The labels listed in `group_left` and `group_right` are not copied. Triggered when the "one" side has them.
     GroupLabelsNotTaken,
-    /// A scan that has left out a record for the limit reads no further, as if records never came late. Seen where they
-    /// did.
+    /// A scan stops once it has skipped a record because of the limit, as if records never arrived out of order. Triggered by out-of-order
+    /// records.
     LateRecordsPassedOver,
-    /// Of a text that lies across several variables of a line only one part is held against the line. Seen where a line of
-    /// a template has that part, and not the others.
+    /// For a search string that spans several variables of a line, only one part is checked. Triggered when a templated line matches that
+    /// part but not the others.
     SeamsUnchecked,
-    /// What the first branch of an alternation holds is taken for what every match of the whole expression holds. Seen
-    /// where a line matches by another branch.
+    /// The literals in the first branch of a regex alternation are treated as required for every match. Triggered by a line that matches
+    /// another branch.
     BranchTakenForAll,
-    /// A text with a quote in it is not looked for within what is quoted in a line. Seen where it begins or ends there.
+    /// A search string that contains a quote is not searched for inside quoted parts of a line. Triggered when a match starts or ends in
+    /// one.
     QuotesNotEntered,
-    /// A block is asked for an id with a letter more than the query names. Seen where a query names a part of one.
+    /// A block is searched for an id with one more character than the query has. Triggered by a query for part of an id.
     LetterBeyondId,
-    /// Rows of a stream are told apart as those of the stream before them were. Seen where a block has several streams, and
-    /// fields that a condition or a series asks for.
+    /// A stream's rows are classified with the results cached for the previous stream. Triggered by a block with several streams and with
+    /// fields that a filter or a series uses.
     StreamBeforeRemembered,
-    /// Where a text is looked for in the values of a variable, each that is not common is taken for the one behind it. Seen where
-    /// some of many are common.
+    /// When a variable's values are searched, each rare value is confused with the next one. Triggered when a variable has many values and
+    /// only some are common.
     RareValueOfNextRow,
-    /// An expression that matches what stands for a variable in a template is taken to match every value. Seen where a line has
-    /// another.
+    /// A regex that matches a template's variable placeholder is assumed to match every value. Triggered by a line whose value does not
+    /// match.
     VariableTakenForConstant,
-    /// Records are counted in the windows of those before them up to the next point, although another window begins before it.
-    /// Seen where a series has records on both sides of that.
+    /// Records are counted in the same windows as earlier records until the next point, even if a new window starts before that point.
+    /// Triggered when a series has records on both sides of that start.
     WindowBeginsUnnoticed,
 }
 
 use Mutant::*;
 
-/// Every mutant, in the order of [`NAMES`].
+/// All mutants, in the order of [`NAMES`].
 const ALL: [Mutant; 57] = [
     AckBeforeSync,
     HardStateDropped,
@@ -255,7 +253,7 @@ const ALL: [Mutant; 57] = [
     WindowBeginsUnnoticed,
 ];
 
-/// What the mutants are called outside, in the order in which they are declared.
+/// The mutants' command-line names, in declaration order.
 pub const NAMES: &[&str] = &[
     "ack-before-sync",
     "hard-state-dropped",
@@ -316,22 +314,21 @@ pub const NAMES: &[&str] = &[
     "window-begins-unnoticed",
 ];
 
-/// Those of [`NAMES`] that are at work where a query is answered: the naive evaluator finds them without a cluster, too.
+/// The subset of [`NAMES`] that affects query evaluation. The naive evaluator can also detect these, without a cluster.
 pub const OF_QUERIES: &[&str] = NAMES.split_at(ExtractedOverStored as usize).1;
 
-/// Those of [`OF_QUERIES`] that show only where many lines of a sealed block are alike, or in questions that a simulated cluster
-/// is not asked: the naive evaluator alone finds them.
+/// The subset of [`OF_QUERIES`] that only the naive evaluator detects, because they need many similar lines in a sealed block or queries
+/// that the cluster simulation does not send.
 pub const OF_BLOCKS: &[&str] = NAMES.split_at(SeamsUnchecked as usize).1;
 
-/// No mutant has this name.
+/// The error for an unknown mutant name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no mutant {name:?}; there are {}", NAMES.join(", "))]
+#[error("unknown mutant {name:?}; valid names are {}", NAMES.join(", "))]
 pub struct UnknownMutant {
-    /// The name.
     pub name: String,
 }
 
-/// The planted mutant, counted from one; zero where none is.
+/// The active mutant's index plus one, or zero if there is none.
 static PLANTED: AtomicUsize = AtomicUsize::new(0);
 
 fn named(name: &str) -> Result<Mutant, UnknownMutant> {
@@ -339,16 +336,13 @@ fn named(name: &str) -> Result<Mutant, UnknownMutant> {
     at.map(|at| ALL[at]).ok_or_else(|| UnknownMutant { name: name.to_owned() })
 }
 
-/// Plants the mutant of this name, in place of any other, in the whole process and for the rest of its life.
-///
-/// # Errors
-/// No mutant has the name.
+/// Activates the named mutant for the rest of the process, replacing any other.
 pub fn plant(name: &str) -> Result<(), UnknownMutant> {
     PLANTED.store(named(name)? as usize + 1, Ordering::Relaxed);
     Ok(())
 }
 
-/// Whether this mutant is planted.
+/// Returns whether this mutant is active.
 pub fn is(mutant: Mutant) -> bool {
     PLANTED.load(Ordering::Relaxed) == mutant as usize + 1
 }
@@ -357,7 +351,7 @@ pub fn is(mutant: Mutant) -> bool {
 mod tests {
     use super::*;
 
-    /// `AckBeforeSync` as `ack-before-sync`.
+    /// Converts `AckBeforeSync` to `ack-before-sync`.
     fn kebab(name: &str) -> String {
         let mut kebab = String::new();
         for letter in name.chars() {
@@ -370,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mutant_goes_by_its_own_name() {
+    fn every_mutant_name_matches_its_variant() {
         assert_eq!(NAMES.len(), ALL.len());
         for (at, mutant) in ALL.into_iter().enumerate() {
             assert_eq!((mutant as usize, NAMES[at]), (at, kebab(&format!("{mutant:?}")).as_str()));
@@ -379,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_planted_unless_it_is_known() {
+    fn an_unknown_name_plants_nothing() {
         let error = plant("no-such-bug").unwrap_err();
         assert!(error.to_string().contains("no-such-bug") && error.to_string().contains("tail-skips"), "{error}");
         assert!(ALL.into_iter().all(|mutant| !is(mutant)));

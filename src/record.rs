@@ -1,4 +1,4 @@
-//! Records: what users send and find again. This room does not know how records are encoded or where they live.
+//! Log records and streams. This module does not know how records are encoded or where they are stored.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -13,46 +13,44 @@ use crate::label::Labels;
 pub struct Text(Bytes);
 
 impl Text {
-    /// Takes the bytes as text; `None` where they are not UTF-8.
+    /// Returns `None` if the bytes are not valid UTF-8.
     pub fn from_utf8(bytes: Bytes) -> Option<Self> {
-        // ASCII is told faster, above all in short texts.
+        // The ASCII check is faster, especially for short strings.
         (bytes.is_ascii() || std::str::from_utf8(&bytes).is_ok()).then_some(Self(bytes))
     }
 
-    /// Text that lives as long as the program; costs nothing to clone.
+    /// Wraps a static string. Cloning it is free.
     pub const fn from_static(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }
 
-    /// A part of a buffer as text, without a copy and without a second look at its bytes.
+    /// Returns a slice of `buffer` as text, without copying or revalidating it.
     ///
-    /// Panics where `part` does not lie in `buffer`.
+    /// Panics if `part` is not within `buffer`.
     #[inline]
     pub fn within(buffer: &Bytes, part: &str) -> Self {
         Self(buffer.slice_ref(part.as_bytes()))
     }
 
-    /// The text.
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("checked when it was made")
+        std::str::from_utf8(&self.0).expect("validated on construction")
     }
 
-    /// Its bytes, without looking at them again.
+    /// Returns the bytes without revalidating them.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// What holds it, for [`Text::within`].
+    /// Returns the underlying buffer, for [`Text::within`].
     pub(crate) fn buffer(&self) -> &Bytes {
         &self.0
     }
 
-    /// Its length in bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -82,50 +80,47 @@ impl fmt::Debug for Text {
     }
 }
 
-/// One log line with its time and structured metadata. Its labels are its stream's.
+/// A log line with its timestamp and structured metadata. Labels belong to its stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
     /// The line as it was sent.
     pub line: Text,
-    /// Fields beside the line, in the order they were sent.
+    /// Structured metadata, in the order in which it was sent.
     pub metadata: Vec<(Text, Text)>,
 }
 
 impl Record {
-    /// Bytes of the line and of the metadata's names and values.
+    /// Returns the size of the line plus the metadata names and values.
     pub fn raw_bytes(&self) -> usize {
         self.line.len() + self.metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>()
     }
 }
 
-/// The records of one stream within one request, in the order they were sent.
+/// One stream's records within a request, in the order in which they were sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamRecords {
-    /// The stream.
     pub labels: Labels,
-    /// Its records.
     pub records: Vec<Record>,
 }
 
-/// A stream of one tenant. Ordered by tenant, then labels: the order of sealed blocks.
+/// A tenant's stream. Ordered by tenant and then labels, like the rows of sealed blocks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stream {
-    /// Whose it is.
     pub tenant: Arc<str>,
-    /// What identifies it within the tenant.
     pub labels: Labels,
 }
 
 impl Stream {
-    /// Where tenant and labels lie in memory: streams of one place are equal, and those of two may be.
+    /// Returns the memory addresses of the tenant and labels. Streams with the same addresses are equal, and streams with different
+    /// addresses may be too.
     pub(crate) fn place(&self) -> (usize, usize) {
         (Arc::as_ptr(&self.tenant).addr(), self.labels.place())
     }
 
-    /// Appends its stored form, the same wherever streams are kept: tenant, u32 number of labels, then name and value
-    /// of each; every text is a u32 length and its bytes; little-endian.
+    /// Appends the stream's stored form, which all formats share: the tenant, the u32 label count, then each name and value. Each string is
+    /// a u32 length followed by its bytes. Numbers are little-endian.
     pub fn encode_to(&self, into: &mut Vec<u8>) {
         put_text(into, &self.tenant);
         into.extend_from_slice(&count(self.labels.len()));
@@ -135,8 +130,8 @@ impl Stream {
         }
     }
 
-    /// Takes one from the front of `bytes`; `None` where none is, or where its labels are not as [`Labels::new`]
-    /// would have made them.
+    /// Decodes a stream from the front of `bytes` and advances the slice. Returns `None` if it is malformed or its labels are not
+    /// normalized as by [`Labels::new`].
     pub fn decode_from(bytes: &mut &[u8]) -> Option<Self> {
         let tenant = Arc::from(take_text(bytes)?);
         let labels = usize::try_from(take_u32(bytes)?).ok()?;
@@ -153,10 +148,10 @@ impl Stream {
 }
 
 fn count(len: usize) -> [u8; 4] {
-    u32::try_from(len).expect("labels and their texts are far below 4 GiB").to_le_bytes()
+    u32::try_from(len).expect("label counts and lengths are far below 4 GiB").to_le_bytes()
 }
 
-/// Appends a u32 length and the bytes.
+/// Appends a u32 length followed by the bytes.
 #[inline]
 pub(crate) fn put_text(into: &mut Vec<u8>, text: &str) {
     into.extend_from_slice(&count(text.len()));
@@ -176,25 +171,24 @@ fn take_text<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
     std::str::from_utf8(text).ok()
 }
 
-/// What a run of records spans: known without reading them.
+/// The offset range, time range and size of a set of records, known without reading them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// The lowest offset among them.
+    /// The lowest offset.
     pub first_offset: u64,
-    /// The highest offset among them; they need not hold all between.
+    /// The highest offset. The offsets need not be contiguous.
     pub last_offset: u64,
-    /// How many they are.
     pub rows: u64,
     /// The earliest timestamp, in nanoseconds since the Unix epoch.
     pub min_timestamp: i64,
-    /// The latest.
+    /// The latest timestamp.
     pub max_timestamp: i64,
-    /// Bytes of their lines and metadata, as users sent them.
+    /// The uncompressed size of lines and metadata.
     pub raw_bytes: u64,
 }
 
 impl Summary {
-    /// Whether one of them may be of these times.
+    /// Returns whether the records' time range overlaps `times`.
     pub fn meets(&self, times: &RangeInclusive<i64>) -> bool {
         self.max_timestamp >= *times.start() && self.min_timestamp <= *times.end()
     }
@@ -205,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_shares_the_buffer_it_lies_in() {
+    fn text_shares_its_source_buffer() {
         let buffer = Bytes::from(b"one two".to_vec());
         let text = std::str::from_utf8(&buffer[4..]).unwrap();
         let shared = Text::within(&buffer, text);
@@ -214,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_not_utf8_are_no_text() {
+    fn invalid_utf8_is_rejected() {
         assert_eq!(Text::from_utf8(Bytes::from_static(b"\xff")), None);
         assert_eq!(Text::from_utf8(Bytes::from_static(b"ok")), Some(Text::from_static("ok")));
     }

@@ -1,7 +1,7 @@
-//! From a request to parts, and from a stream to its shard.
+//! Splits a request into parts and assigns streams to shards.
 //!
-//! Everything here is a function of the request's key and body alone, so that a retry meets the same shards and the same
-//! parts, and a shard can skip a part it knows. Which node holds a shard, and how a part is encoded, is not known here.
+//! The result depends only on the request's key and body. A retry therefore produces the same shards and parts, and a shard can skip a part
+//! that it has already stored. This module does not know which node holds a shard or how a part is encoded.
 
 use std::collections::BTreeMap;
 
@@ -12,62 +12,61 @@ use crate::label::Labels;
 use crate::limits::{BATCH_RAW_BYTES_MAX, BATCH_ROWS_MAX, SHARDS_MAX};
 use crate::record::{Record, StreamRecords};
 
-/// What a row costs besides its text: timestamp, stream, length.
+/// The overhead of a row in addition to its text: timestamp, stream and length.
 const ROW_BYTES: usize = 16;
-/// What a metadata field or a label costs besides its text.
+/// The overhead of a metadata field or label in addition to its text.
 const FIELD_BYTES: usize = 8;
 
-/// How records find their shard.
+/// The way that records are assigned to shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strategy {
-    /// By tenant and stream: a stream lives in one shard and keeps its order across requests.
+    /// By a hash of the tenant and labels. A stream stays in one shard and keeps its order across requests.
     #[default]
     Hash,
-    /// A request's parts are dealt around from a shard that its key names.
+    /// A request's parts go to consecutive shards, starting at one derived from its key.
     RoundRobin,
-    /// Each part goes where its key and number point.
+    /// Each part goes to a shard derived from a hash of the key and the part's number.
     Random,
 }
 
-/// The identity of a request.
+/// The idempotency key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestKey {
-    /// What shards remember.
+    /// The key that shards remember.
     pub key: Key,
-    /// xxh3-64 of the decompressed body: the same key with another body is another request, and refused.
+    /// The xxh3-64 of the decompressed body. A request with a known key but a different body is refused.
     pub body_hash: u64,
-    /// Whether the key comes from the body alone, so that any equal body is taken for a retry.
+    /// Whether the key was derived from the body, so that any identical body counts as a retry.
     pub is_of_body: bool,
 }
 
-/// What a request's key is made of.
+/// The inputs from which a request's key is derived.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySource<'a> {
-    /// Whose request it is.
     pub tenant: &'a str,
-    /// The client's own key.
+    /// The key sent by the client.
     pub idempotency_key: Option<&'a str>,
     /// The body after decompression.
     pub body: &'a [u8],
-    /// Whether an equal body is a retry: every record has its time, and the sender has not turned that rule off.
+    /// Whether an identical body counts as a retry. True if every record has its own timestamp and the sender has not disabled this.
     pub equal_is_retry: bool,
-    /// `Intake::decisions`.
+    /// The value of `Intake::decisions`.
     pub decisions: u64,
-    /// Tells equal pieces of one upload apart; 0 for a whole request.
+    /// Distinguishes identical chunks of one upload. 0 for a whole request.
     pub position: u64,
-    /// `Preset::hash`.
+    /// The value of `Preset::hash`.
     pub preset: Option<u64>,
-    /// Random bits, for a request that cannot be told from another.
+    /// Random bits, used if retries of the request cannot be recognized.
     pub draw: u64,
 }
 
 impl RequestKey {
-    /// The key of one record that has its own.
+    /// Derives the key of a record that has its own id.
     pub fn of_record(tenant: &str, key: &str) -> Key {
         Key(xxh3_128(&[tenant.as_bytes(), &[0xff, b'r'], key.as_bytes()].concat()))
     }
 
-    /// The key of one stream of a request whose streams are stored independently of each other.
+    /// Derives the key of one stream, for a request whose streams are stored independently.
     pub fn of_stream(&self, labels: &Labels) -> Key {
         let mut hash = Xxh3::new();
         hash.update(&self.key.0.to_le_bytes());
@@ -78,15 +77,16 @@ impl RequestKey {
         Key(hash.digest128())
     }
 
-    /// The key under which a part is stored if the part before it was refused. A shard takes the parts of one key only in order.
+    /// Derives the key for a part whose predecessor was refused. A shard accepts the parts of one key only in order.
     pub fn of_detached_part(key: Key, part: u32) -> Key {
         Key(xxh3_128(&[&key.0.to_le_bytes()[..], &part.to_le_bytes()].concat()))
     }
 
-    /// The client's key where there is one; else the body's hash, if an equal body is a retry; else the draw.
+    /// Derives the key from the client's key if there is one, otherwise from the body if an identical body counts as a retry, and otherwise
+    /// from the random bits.
     ///
-    /// The decoder's decisions are part of the key: decoded later or by another build, the same body may hold other records, and
-    /// their parts must not be taken for the earlier ones.
+    /// The decoder's decisions are part of the key. The same body may produce different records when it is decoded later or by another
+    /// build, and those parts must not be mistaken for duplicates.
     pub fn derive(source: &KeySource<'_>) -> Self {
         let body_hash = xxh3_64(source.body);
         let draw = source.draw.to_le_bytes();
@@ -110,37 +110,35 @@ impl RequestKey {
     }
 }
 
-/// Some records of a request that go into one sub-batch of one shard.
+/// The records of a request that form one sub-batch of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestPart {
-    /// Where they go.
     pub shard: ShardId,
-    /// Which of the request's parts for that shard this is, from 0 without a gap, in the order they were sent.
+    /// The part's number among the request's parts for this shard, contiguous from 0 in the order of sending.
     pub part: u32,
-    /// The records.
     pub streams: Vec<StreamRecords>,
 }
 
-/// The shard of a stream under [`Strategy::Hash`]. A shard takes a contiguous range of hashes, so that it can be split.
+/// Returns a stream's shard under [`Strategy::Hash`]. Each shard owns a contiguous range of hashes, so that it can be split.
 ///
-/// Panics where there is no shard.
+/// Panics if `shards` is zero or above `SHARDS_MAX`.
 pub fn shard_of(tenant: &str, labels: &Labels, shards: u32) -> ShardId {
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
     place(xxh3_64_with_seed(tenant.as_bytes(), labels.hash()), shards)
 }
 
-/// A hash's place among so many equal ranges.
+/// Maps a hash to one of `shards` equal ranges.
 fn place(hash: u64, shards: u32) -> ShardId {
     let at = (u128::from(hash) * u128::from(shards)) >> 64;
     ShardId(u32::try_from(at).expect("less than the number of shards"))
 }
 
-/// Splits a request's records into parts of at most `bytes_max` bytes, rows' and labels' overhead counted, and
-/// `BATCH_ROWS_MAX` rows; a longer record is a part of its own. Ordered by shard, then part. Records of one stream stay in
-/// order. `bytes_max` is at most `BATCH_RAW_BYTES_MAX` and the same on all nodes: a request that is sent again must meet
-/// the same parts.
+/// Splits a request's records into parts of at most `bytes_max` bytes, including row and label overhead, and at most `BATCH_ROWS_MAX` rows.
+/// A larger record gets its own part. Parts are ordered by shard and then number, and each stream's records stay in order.
 ///
-/// Panics where there is no shard, or where a record is larger than intake allows.
+/// `bytes_max` must be at most `BATCH_RAW_BYTES_MAX` and the same on all nodes, so that a retry produces the same parts.
+///
+/// Panics if `shards` is out of range or a record is larger than ingest allows.
 pub fn split(
     streams: Vec<StreamRecords>,
     tenant: &str,
@@ -149,7 +147,7 @@ pub fn split(
     strategy: Strategy,
     bytes_max: usize,
 ) -> Vec<RequestPart> {
-    assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part is at most a sub-batch");
+    assert!(bytes_max <= BATCH_RAW_BYTES_MAX, "a part must fit in a sub-batch");
     assert!((1..=SHARDS_MAX).contains(&shards), "a cluster has between 1 and {SHARDS_MAX} shards");
     match strategy {
         Strategy::Hash => {
@@ -174,10 +172,10 @@ pub fn split(
     }
 }
 
-/// Whether a request may be cut into several parts for one shard, here or by an earlier release. Where the cuts fall then depends on the
-/// length of each `detected_level`, and releases detect levels differently.
+/// Returns whether this or an earlier release might split a request into several parts for one shard. The split points then depend on the
+/// length of each `detected_level`, which differs between releases.
 pub fn may_be_cut(streams: &[StreamRecords], bytes_max: usize) -> bool {
-    /// `critical` against `info`.
+    /// The difference in length between `critical` and `info`.
     const LEVEL_DIFFERENCE: usize = 4;
     let of_stream = |StreamRecords { labels, records }: &StreamRecords| {
         let of_records: usize = records.iter().map(|record| cost(record) + LEVEL_DIFFERENCE).sum();
@@ -186,7 +184,7 @@ pub fn may_be_cut(streams: &[StreamRecords], bytes_max: usize) -> bool {
     streams.iter().map(of_stream).sum::<usize>() > bytes_max
 }
 
-/// Gives each part a shard that depends on the key and its number alone.
+/// Assigns each part a shard that depends only on the key and the part's number.
 fn deal(parts: Vec<Vec<StreamRecords>>, key: Key, shards: u32, strategy: Strategy) -> Vec<RequestPart> {
     let bytes = key.0.to_le_bytes();
     let start = place(xxh3_64(&bytes), shards).0;
@@ -205,7 +203,7 @@ fn deal(parts: Vec<Vec<StreamRecords>>, key: Key, shards: u32, strategy: Strateg
     dealt
 }
 
-/// Cuts a sequence of records into parts that are full.
+/// Packs a sequence of records into parts, filling each in turn.
 struct Cutter {
     bytes_max: usize,
     full: Vec<Vec<StreamRecords>>,
@@ -228,7 +226,7 @@ impl Cutter {
                 self.close();
             }
             let least = of_labels + cost(first);
-            assert!(least <= BATCH_RAW_BYTES_MAX, "intake bounds a record far below a sub-batch");
+            assert!(least <= BATCH_RAW_BYTES_MAX, "ingest limits a record to far less than a sub-batch");
             self.bytes += of_labels;
             let mut taken = 0;
             for record in rest.as_slice() {
@@ -280,7 +278,7 @@ mod tests {
         Labels::new([("app", number.to_string())])
     }
 
-    /// Streams of records whose timestamps number them through.
+    /// Builds streams of records with consecutive timestamps.
     fn streams(lengths: &[Vec<usize>]) -> Vec<StreamRecords> {
         let mut number = 0;
         let mut stream = |at: usize, lengths: &Vec<usize>| {
@@ -300,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_may_be_cut_if_longer_levels_would_not_fit_one_part() {
+    fn a_request_may_be_split_if_longer_levels_would_not_fit_in_one_part() {
         let sent = streams(&[vec![100; 10]]);
         let parts = |bytes_max| split(sent.clone(), "fake", Key(1), 1, Strategy::Hash, bytes_max).len();
         let least = (1..).find(|bytes_max| parts(*bytes_max) == 1).unwrap();
@@ -308,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_longer_than_a_part_is_a_part_of_its_own() {
+    fn a_record_larger_than_the_part_size_gets_its_own_part() {
         let parts = split(streams(&[vec![10, 5_000, 10, 10]]), "fake", Key(1), 1, Strategy::Hash, 1_000);
         let lengths = |part: &RequestPart| part.streams.iter().map(|stream| stream.records.len()).sum::<usize>();
         assert_eq!(parts.iter().map(lengths).collect::<Vec<_>>(), [1, 1, 2]);
@@ -353,7 +351,7 @@ mod tests {
         }
 
         #[test]
-        fn a_retry_meets_the_same_shards_and_parts(lengths in lengths(), key: u128, strategy in 0_usize..3) {
+        fn a_retry_produces_the_same_shards_and_parts(lengths in lengths(), key: u128, strategy in 0_usize..3) {
             let split = || split(streams(&lengths), "fake", Key(key), 16, STRATEGIES[strategy], BATCH_RAW_BYTES_MAX);
             prop_assert_eq!(split(), split());
         }
@@ -397,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_dealt_around() {
+    fn round_robin_spreads_parts_evenly() {
         let parts = split(streams(&[vec![100_000; 32]]), "fake", Key(7), 4, Strategy::RoundRobin, BATCH_RAW_BYTES_MAX);
         let mut counts = [0; 4];
         for part in &parts {
@@ -420,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_clients_else_the_bodys_else_drawn() {
+    fn a_key_comes_from_the_client_or_the_body_or_is_random() {
         let of = |source: KeySource<'_>| RequestKey::derive(&source);
         assert_eq!(of(source(b"x", None)), of(source(b"x", None)));
         assert_ne!(of(source(b"x", None)).key, of(source(b"y", None)).key);
@@ -436,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_the_clock_judges_otherwise_is_another_request() {
+    fn different_decoder_decisions_give_a_different_key() {
         let of = |source: KeySource<'_>| RequestKey::derive(&source);
         assert_ne!(of(source(b"x", None)).key, of(KeySource { decisions: 1, ..source(b"x", None) }).key);
     }

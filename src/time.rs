@@ -1,4 +1,4 @@
-//! Times as people and programs write them: RFC 3339 here, all other spellings in `spelled`. It has no clock.
+//! Parses and formats timestamps. This file handles RFC 3339, and `spelled` handles all other formats. The module does not read a clock.
 
 mod reading;
 mod spelled;
@@ -11,9 +11,10 @@ pub use zone::Zone;
 
 const NANOS: i64 = 1_000_000_000;
 
-/// Reads an RFC 3339 time as nanoseconds since the Unix epoch: `2026-11-19T00:00:00.000000001+01:00`. A space or a small
-/// `t` may stand for the `T`; digits past the ninth of a second are cut off; a leap second is the second after it.
-/// `None` where it is no such time, or lies outside the years 1677 to 2262.
+/// Parses an RFC 3339 timestamp, such as `2026-11-19T00:00:00.000000001+01:00`, into nanoseconds since the Unix epoch.
+///
+/// The `T` may be a space or lower case. Fractional digits after the ninth are dropped. A leap second maps to the following second. Returns
+/// `None` if the text is invalid or outside the years 1677 to 2262.
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
     let bytes = text.as_bytes();
     let shape = bytes.len() >= 20
@@ -38,8 +39,8 @@ pub fn parse_rfc3339(text: &str) -> Option<i64> {
     to_nanos(seconds, nanos)
 }
 
-/// Seconds and nanoseconds as nanoseconds; `None` where they are out of range. Also right where the seconds alone are
-/// just below the range and the nanoseconds lift them into it.
+/// Combines seconds and nanoseconds, or returns `None` if the result is out of range. Also correct if the seconds are just below the range
+/// and the nanoseconds bring the total into it.
 pub fn to_nanos(seconds: i64, nanos: i64) -> Option<i64> {
     if !(0..NANOS).contains(&nanos) {
         return None;
@@ -51,7 +52,7 @@ fn digits(bytes: &[u8]) -> Option<i64> {
     bytes.iter().try_fold(0, |number, byte| byte.is_ascii_digit().then(|| number * 10 + i64::from(byte - b'0')))
 }
 
-/// The fraction of a second, if one stands here, and what follows it.
+/// Parses an optional fractional second. Returns it in nanoseconds, with the remaining input.
 fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     if !matches!(rest.first(), Some(b'.' | b',')) {
         return Some((0, rest));
@@ -65,7 +66,7 @@ fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
     Some((nanos, &rest[1 + length..]))
 }
 
-/// The zone in seconds east of UTC.
+/// Parses a UTC offset into seconds east of UTC.
 fn offset(zone: &[u8]) -> Option<i64> {
     match zone {
         b"Z" | b"z" => Some(0),
@@ -79,7 +80,7 @@ fn offset(zone: &[u8]) -> Option<i64> {
     }
 }
 
-/// Days of a month from 1 to 12.
+/// Returns the number of days in a month, numbered 1 to 12.
 pub(crate) fn days_in(year: i64, month: i64) -> i64 {
     match month {
         2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
@@ -89,7 +90,7 @@ pub(crate) fn days_in(year: i64, month: i64) -> i64 {
     }
 }
 
-/// Days from 1970-01-01 in the Gregorian calendar. Years start in March, so that the leap day is the last one.
+/// Returns the days since 1970-01-01 in the Gregorian calendar. Internally years start in March, so that the leap day comes last.
 pub(crate) fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -99,7 +100,7 @@ pub(crate) fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + day_of_era - 719_468
 }
 
-/// The date of the Gregorian calendar, by days since 1970-01-01 (Howard Hinnant, low-level date algorithms).
+/// Converts days since 1970-01-01 to a Gregorian year, month and day (Howard Hinnant, low-level date algorithms).
 pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
@@ -112,7 +113,7 @@ pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
     (year, month, of_year - (153 * shifted + 2) / 5 + 1)
 }
 
-/// A time in RFC 3339 and UTC, with as many digits of the second as it needs.
+/// Formats a timestamp as RFC 3339 in UTC, without trailing zeros in the fraction.
 pub(crate) fn to_rfc3339(nanos: i64) -> String {
     let seconds = nanos.div_euclid(NANOS);
     let ((year, month, day), of_day) = (civil_from_days(seconds.div_euclid(86_400)), seconds.rem_euclid(86_400));
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_to_the_nanosecond() {
+    fn timestamps_are_parsed_with_nanosecond_precision() {
         for (text, want) in [
             ("1970-01-01T00:00:00Z", 0),
             ("1970-01-01T00:00:00.000000001Z", 1),
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "now",
@@ -181,7 +182,7 @@ mod tests {
         }
 
         #[test]
-        fn each_day_follows_the_one_before(year in 1_i64..9999, month in 1_i64..=12) {
+        fn each_month_starts_one_day_after_the_previous_one_ends(year in 1_i64..9999, month in 1_i64..=12) {
             let last = days_since_epoch(year, month, days_in(year, month));
             let (next_year, next_month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
             prop_assert_eq!(days_since_epoch(next_year, next_month, 1), last + 1);

@@ -1,40 +1,35 @@
-//! The envelope of values that travel between nodes or are stored: one byte of version, then the value in MessagePack, structures as
-//! arrays.
+//! The envelope for stored and transmitted values: one version byte, then the value in MessagePack with structs as arrays.
 //!
-//! Each format has versions and errors of its own; it says so where it is described.
+//! Each format defines and documents its own versions and errors.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Why bytes are no value of a version.
+/// An error from decoding a versioned value.
 #[derive(Debug, thiserror::Error)]
 pub enum VersionedError {
-    /// They are of another version.
-    #[error("version {found:?} is not {expected}")]
+    /// The version byte is wrong or missing.
+    #[error("expected version {expected}, found {found:?}")]
     Version {
-        /// That in the bytes; none where there are no bytes.
+        /// `None` if the input is empty.
         found: Option<u8>,
-        /// That which is read.
         expected: u8,
     },
-    /// What follows the version is not MessagePack, or not of these fields.
+    /// The value is not valid MessagePack or has the wrong fields.
     #[error(transparent)]
     Undecodable(#[from] rmp_serde::decode::Error),
 }
 
-/// The bytes of a value. It must be plain data, which always encodes.
+/// Encodes a value. It must be plain data, whose serialization cannot fail.
 pub fn encode(version: u8, value: &impl Serialize) -> Vec<u8> {
-    // Most are a header or a question.
+    // Most values are small headers or requests.
     let mut bytes = Vec::with_capacity(96);
     bytes.push(version);
     rmp_serde::encode::write(&mut bytes, value).expect("plain data always encodes into memory");
     bytes
 }
 
-/// Reads what [`encode`] wrote.
-///
-/// # Errors
-/// The bytes are of another version, or cannot be read.
+/// Decodes the output of [`encode`].
 pub fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, VersionedError> {
     match bytes.split_first() {
         Some((found, value)) if *found == version => Ok(rmp_serde::from_slice(value)?),
@@ -47,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_read_as_its_version_and_as_no_other() {
+    fn a_value_decodes_only_with_its_own_version() {
         let bytes = encode(3, &(7_u32, "seven"));
         assert_eq!((bytes[0], decode::<(u32, String)>(3, &bytes).unwrap()), (3, (7, "seven".to_owned())));
         let other = decode::<(u32, String)>(4, &bytes).unwrap_err();

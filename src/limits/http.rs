@@ -1,108 +1,109 @@
-//! Bounds of the HTTP listener: what a request's head and its connection may take.
+//! Limits of the HTTP listener: request headers, connections, authentication and auditing.
 
 use std::time::Duration;
 
 use super::{KIB, MIB};
 
-/// A request's header section.
+/// The maximum size of a request's headers.
 pub const HEADER_BYTES_MAX: usize = 64 * KIB;
-/// A request's URI.
+/// The maximum size of a request's URI.
 pub const URI_BYTES_MAX: usize = 32 * KIB;
-/// Time for a client to finish its headers.
+/// The timeout for a client to send its headers.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time in which a body must make progress.
+/// The timeout for a request body to make progress.
 pub const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a whole body; a client slower than that keeps room from others.
+/// The timeout for a whole request body. A slower client would tie up memory that others need.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(120);
-/// Of a body that is refused unread, what is still taken from the socket, so that the client gets to read the answer.
+/// The maximum bytes drained from a refused, unread body, so that the client can read the response.
 pub const BODY_DRAIN_BYTES_MAX: usize = 64 * MIB;
-/// How long that is done.
+/// The timeout for draining a body.
 pub const BODY_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a client is asked to wait, in `Retry-After`, before it sends a refused request again.
+/// The `Retry-After` delay for a refused request.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Connections that one node's HTTP listener serves at once.
+/// The maximum number of concurrent HTTP connections per node.
 pub const CONNECTIONS_MAX: usize = 4_096;
-/// Of these, one in so many is kept for operators: for health checks, metrics and commands.
+/// 1/N of the connection slots are reserved for operators: health checks, metrics and commands.
 pub const OPERATORS_SHARE: usize = 8;
-/// More are not kept: a few dozen probes and people are many.
+/// The maximum number of reserved slots. A few dozen are enough for probes and people.
 pub const OPERATORS_MAX: usize = 64;
-/// Connections that wait for a place of the operators; more wait in the listen queue.
+/// The maximum number of connections waiting for a reserved slot. Further ones wait in the listen queue.
 pub const CONNECTIONS_WAITING_MAX: usize = 256;
-/// How long one waits: who is served there is done within a few milliseconds.
+/// How long a connection waits for a reserved slot. Requests on those slots finish within a few milliseconds.
 pub const PLACE_WAIT: Duration = Duration::from_millis(20);
-/// How long one waits for whom a silent client was asked to leave. It leaves at once, but a busy node may take a while to tell it.
+/// How long a connection waits for the slot of an idle client that is being disconnected. Closing is immediate, but a busy node may take a
+/// while to start it.
 pub const PLACE_GIVEN_WAIT: Duration = Duration::from_secs(1);
-/// How often the log says that places ran out.
+/// The interval between log messages about exhausted connection slots.
 pub const CROWDED_LOG_EVERY: Duration = Duration::from_secs(10);
-/// Connections that the system holds until the node accepts them: as many as may come at once after a restart. Past it a client
-/// waits a second and more to be heard. The system has a bound of its own, `net.core.somaxconn`.
+/// The listen backlog, sized for the burst of connections after a restart. If it overflows, clients wait a second or more. The kernel also
+/// limits it to `net.core.somaxconn`.
 pub const LISTEN_QUEUE: u32 = 4_096;
-/// Of the files and sockets that the system allows a node, so many quarters may be connections; the others are for its data.
+/// The number of quarters of the file descriptor limit that connections may use. The rest are for data files.
 pub const CONNECTIONS_QUARTERS: usize = 3;
-/// One in so many may be a connection that waits.
+/// Waiting connections may use 1/N of the file descriptor limit.
 pub const CONNECTIONS_WAITING_SHARE: usize = 16;
-/// One in so many may be a segment that is open to be read, as long as there are more of them than this.
+/// Segments open for reading may use 1/N of the file descriptor limit.
 pub const SEGMENTS_OPEN_SHARE: usize = 8;
-/// Segments that are open to be read.
+/// The maximum number of segments open for reading.
 pub const SEGMENTS_OPEN_MAX: usize = 4_096;
-/// How long a connection without a request is kept: load balancers keep theirs for minutes.
+/// How long an idle connection is kept open. Load balancers keep theirs for minutes.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(900);
-/// How long a browser remembers that a page may send records: what an operator changes counts after that.
+/// How long a browser may cache a CORS preflight response. Configuration changes take effect after this time.
 pub const PERMISSION_LIFE: Duration = Duration::from_secs(600);
-/// How long a listener that stops waits for the requests at hand.
+/// How long a stopping listener waits for requests in progress.
 pub const CLOSE_WAIT: Duration = Duration::from_secs(4);
-/// The wait after a connection could not be accepted.
+/// The delay after a failure to accept a connection.
 pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-/// Requests that one connection of HTTP/2 asks at a time.
+/// The maximum number of concurrent streams per HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 128;
-/// How often the files of certificates are read, to find out whether they have changed.
+/// The interval at which certificate files are checked for changes.
 pub const CERTIFICATES_LOOK: Duration = Duration::from_secs(5);
-/// How long before it expires a certificate is announced.
+/// How long before a certificate expires the node starts to warn.
 pub const CERTIFICATE_WARNING: Duration = Duration::from_secs(30 * 86_400);
-/// How often that is said again.
+/// The interval between those warnings.
 pub const CERTIFICATE_SAID_EVERY: Duration = Duration::from_secs(86_400);
-/// How long a failed login waits for its answer.
+/// The delay before responding to a failed login.
 pub const LOGIN_FAILED_WAIT: Duration = Duration::from_millis(500);
-/// Failed logins that wait so; more are answered at once.
+/// The maximum number of failed logins that are delayed at once. Further ones get an immediate response.
 pub const LOGINS_WAITING_MAX: usize = 256;
-/// How often the records of the audit are sent.
+/// The interval at which audit records are sent.
 pub const AUDIT_EVERY: Duration = Duration::from_secs(1);
-/// What the audit holds until it is sent.
+/// The maximum number of unsent audit events.
 pub const AUDIT_WAITING_MAX: usize = 4_096;
-/// Bytes of a method, or of a name in a path, that the audit log keeps. Credentials are longer.
+/// The maximum size of a method, or of a name in a path, that the audit log keeps. Credentials are longer.
 pub const AUDIT_NAME_BYTES_MAX: usize = 24;
-/// Letters of a path in a record of the audit.
+/// The maximum number of characters of a path in an audit record.
 pub const AUDIT_PATH_MAX: usize = 512;
-/// Time for another node to show its tree of actors.
+/// The timeout for fetching another node's actor tree.
 pub const TREE_DEADLINE: Duration = Duration::from_secs(2);
-/// Issuers of signed tokens.
+/// The maximum number of token issuers.
 pub const ISSUERS_MAX: usize = 16;
-/// Signed tokens that are known without being judged again.
+/// The number of verified signed tokens that are cached.
 pub const SIGNED_TOKENS_KNOWN: usize = 1_024;
-/// How often the keys of issuers are read.
+/// The interval at which the issuers' keys are reloaded.
 pub const ISSUER_READ_EVERY: Duration = Duration::from_secs(600);
-/// The least time between two readings, however many tokens come whose keys are not known.
+/// The minimum interval between reloads that tokens with unknown keys trigger.
 pub const ISSUER_READ_AGAIN: Duration = Duration::from_secs(10);
-/// Time for an issuer to answer.
+/// The timeout for a request to an issuer.
 pub const ISSUER_DEADLINE: Duration = Duration::from_secs(10);
-/// The longest answer of an issuer.
+/// The maximum size of an issuer's response.
 pub const ISSUER_ANSWER_BYTES_MAX: usize = MIB;
-/// Sign-ins for which a node asks an issuer at a time. Everybody may begin one.
+/// The maximum number of concurrent sign-in requests from a node to issuers. Starting a sign-in needs no authentication.
 pub const SIGN_INS_MAX: usize = 8;
-/// The body of a sign-in. Codes and refresh tokens of some issuers have several KiB.
+/// The maximum body size of a sign-in request. Some issuers' codes and refresh tokens are several KiB.
 pub const SIGN_IN_BYTES_MAX: usize = 32 * KIB;
-/// How long a node accepts tokens after its cluster state was last known to be current. This bounds how long a node that is cut off
-/// accepts a revoked token. It outlasts several elections, so a failover refuses no request.
+/// How long a node accepts tokens after its cluster state was last known to be current. This bounds how long a partitioned node accepts a
+/// revoked token. It outlasts several elections, so a failover refuses no request.
 pub const TOKEN_LEASE: Duration = Duration::from_secs(10);
-/// How often a node confirms that its cluster state is current. Each time costs one call to the leader of the metadata group.
+/// How often a node confirms that its cluster state is current. Each confirmation costs one call to the metadata leader.
 pub const STATE_CONFIRM_EVERY: Duration = Duration::from_secs(1);
-/// Time for one confirmation. Several attempts fit into the lease.
+/// The timeout for one confirmation. Several attempts fit within `TOKEN_LEASE`.
 pub const STATE_CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a request waits for its node to catch up before it gets 503: long enough for a failed confirmation and the next one.
 pub const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 /// How often an open request or WebSocket is checked for a token that has expired or was revoked.
 pub const PASS_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A message from the reader of a WebSocket, who has nothing to say.
+/// The maximum size of a message from a WebSocket client, which is expected only to read.
 pub const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * KIB;
-/// An answer is compressed from this size on. A smaller one fits one packet as it is.
+/// The minimum size of a response that is compressed. A smaller one already fits in one packet.
 pub const COMPRESSED_FROM_BYTES: u16 = 1_024;

@@ -1,22 +1,22 @@
-//! Bounds of what operators watch: how often a node looks at itself, and how much it remembers.
+//! Limits of live monitoring: how often a node reports its status, and how much history it keeps.
 
 use std::time::Duration;
 
-/// How often a watched node reports its numbers. It reports a failure or a restart at once.
+/// The interval between a watched node's reports. Failures and restarts are reported immediately.
 pub const LIVE_EVERY: Duration = Duration::from_millis(500);
-/// The least time between two looks of a node at itself, however much happens and however many watch.
+/// The minimum interval between two status samples, regardless of the number of events or watchers.
 pub const LIVE_GAP: Duration = Duration::from_millis(100);
-/// Time for another node to report.
+/// The timeout for another node's report.
 pub const LIVE_DEADLINE: Duration = Duration::from_secs(3);
-/// Sockets that watch through one node. Each keeps one call open to every other node.
+/// The maximum number of watching sockets per node. Each keeps one call open to every other node.
 pub const WATCHERS_MAX: usize = 32;
-/// Events that a node remembers; the oldest goes first.
+/// The number of events that a node keeps. The oldest is dropped first.
 pub const HISTORY_EVENTS_MAX: usize = 256;
-/// Letters of the reason of an event. The log has all of it.
+/// The maximum number of characters of an event's reason. The server log has the full text.
 pub const HISTORY_REASON_MAX: usize = 1_024;
-/// The rate of a copy is that of so long a time.
+/// The window over which a transfer's rate is measured.
 pub const COPY_RATE_OVER: Duration = Duration::from_secs(2);
-/// Time for a node to say how far its copies are. Without an answer its moves are shown without bytes.
+/// The timeout for a node to report its transfer progress. Without a response, its moves are shown without byte counts.
 pub const COPIES_DEADLINE: Duration = Duration::from_millis(500);
-/// An update is compressed from this size on, for watchers who ask for it.
+/// The minimum size of an update that is compressed, for watchers that request compression.
 pub const LIVE_COMPRESSED_FROM_BYTES: usize = 4 * super::KIB;

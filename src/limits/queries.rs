@@ -1,115 +1,116 @@
-//! Bounds of queries and their answers.
+//! Limits of queries and their results.
 
 use std::time::Duration;
 
 use super::{KIB, LINE_BYTES_MAX, MIB, STREAMS_PER_TENANT_MAX};
 
-/// Queries that run on one node.
+/// The maximum number of running queries per node.
 pub const QUERIES_RUNNING_MAX: usize = 16;
-/// Queries that wait on one node; 503 above.
+/// The maximum number of queued queries per node. Further ones get 503.
 pub const QUERIES_QUEUED_MAX: usize = 64;
-/// Time for one query.
+/// The timeout for a query.
 pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);
-/// Memory of one query; less where all queries of the node have little more than that.
+/// The memory limit of one query. It is lower if the node's total query memory is not much larger.
 pub const QUERY_BYTES_MAX: usize = 64 * MIB;
-/// How long a query waits for others to give back what they hold; 503 after. Those that read and are read end sooner.
+/// How long a query waits for others to release memory before it gets 503. Queries that make progress and whose clients keep reading finish
+/// sooner.
 pub const QUERY_ROOM_WAIT: Duration = Duration::from_secs(10);
-/// An answer is written in pieces of about so many bytes. One that fits is sent whole, with its length.
+/// The approximate chunk size of a streamed response. A response that fits in one chunk is sent with its length.
 pub const ANSWER_PIECE_BYTES: usize = 128 * KIB;
-/// How long the reader of an answer may take nothing of it; then it is cut off. What the system holds for it on the way is a few
-/// megabytes at most, so a reader of 100 KB/s is not too slow.
+/// How long a client may read nothing of a response before it is disconnected. Socket buffers hold a few megabytes at most, so a client
+/// that reads 100 KB/s is fast enough.
 pub const ANSWER_SLOW_AFTER: Duration = Duration::from_secs(30);
-/// The same while queries wait for memory.
+/// Like `ANSWER_SLOW_AFTER`, but while other queries are waiting for memory.
 pub const ANSWER_SLOW_AFTER_SHORT: Duration = Duration::from_secs(5);
-/// Series of one answer.
+/// The maximum number of series per result.
 pub const SERIES_MAX: usize = 500;
-/// Steps of a range.
+/// The maximum number of steps in a range query.
 pub const STEPS_MAX: usize = 11_000;
-/// Points of one series: those of the steps with both ends, and one more where they are moved to multiples of the step.
+/// The maximum number of points per series: one per step including both ends, plus one if the range is aligned to multiples of the step.
 pub const POINTS_MAX: usize = STEPS_MAX + 2;
-/// Records of one answer: by default, and at most.
+/// The default and maximum number of records per result.
 pub const RECORDS_PER_ANSWER: (usize, usize) = (100, 5_000);
-/// Tails of one tenant on one node.
+/// The maximum number of tails per tenant on one node.
 pub const TAILS_PER_TENANT_MAX: usize = 10;
-/// Tails of all tenants on one node.
+/// The maximum number of tails on one node.
 pub const TAILS_MAX: usize = 32;
-/// Records of one frame of a tail.
+/// The maximum number of records per tail frame.
 pub const TAIL_RECORDS_PER_FRAME: u32 = 500;
-/// Frames of one tail that wait for its reader; after that its shards wait.
+/// The maximum number of frames queued for a tail's client. Beyond that, backpressure pauses its shard reads.
 pub const TAIL_FRAMES_WAITING_MAX: usize = 4;
-/// How long a tail waits for something new before it looks who leads.
+/// How long a tail waits for new records before it checks which node leads the shard.
 pub const TAIL_WAIT: Duration = Duration::from_secs(10);
-/// Before a tail asks again for a shard that nobody could read.
+/// The delay before a tail retries a shard that no node could read.
 pub const TAIL_RETRY: Duration = Duration::from_millis(250);
-/// How long a tail's reader may take for one frame; then it is cut off.
+/// How long a tail's client may take to read one frame before it is disconnected.
 pub const TAIL_SLOW_AFTER: Duration = Duration::from_secs(10);
-/// Between two pings of a tail, so that a reader that is gone is noticed.
+/// The interval between a tail's pings, which detect a client that has gone away.
 pub const TAIL_PING: Duration = Duration::from_secs(15);
-/// Queriers of one node.
+/// The number of queriers per node.
 pub const QUERIERS: usize = 2;
-/// Shards that one query reads at once: it bounds the parts in memory.
+/// The number of shards that a query reads concurrently, which bounds the partial results in memory.
 pub const QUERY_FANOUT_MAX: usize = 8;
-/// Time for which a scan reads blocks before it lets other queries on its worker thread: a few of the slowest, and all blocks of
-/// most searches, which then cost a shard one turn.
+/// A scan's time slice, after which it yields its worker thread to other queries. It covers a few of the slowest blocks, or all blocks of
+/// most searches, which then need one slice per shard.
 pub const SCAN_TURN: Duration = Duration::from_millis(4);
-/// How long a scan at least works on the records of one block before it pauses within it: to go on, it reads the block again.
+/// The minimum time that a scan spends in one block before it may yield, because resuming reads the block again.
 pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
-/// Shards that a node reads at once for other nodes; more are asked to come again.
+/// The maximum number of concurrent shard scans for other nodes. Further ones are refused and retried.
 pub const PEER_SCANS_MAX: usize = 1_024;
-/// The body of a query that is sent as a form.
+/// The maximum size of a query sent as a form body.
 pub const FORM_BYTES_MAX: usize = 64 * KIB;
-/// The body of a request that changes the cluster: a handful of names and numbers.
+/// The maximum body size of an admin request, which contains only a few names and numbers.
 pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
-/// A LogQL query in bytes.
+/// The maximum size of a LogQL query.
 pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
-/// Operators, calls and parentheses of one query; it bounds the depth of its tree.
+/// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
 pub const QUERY_DEPTH_MAX: usize = 128;
-/// Streams of which a scan remembers what it found out: more than one tenant may have in a shard.
+/// The number of streams whose results a scan caches. It exceeds a tenant's stream limit per shard.
 pub const SCAN_STREAMS_KNOWN: usize = 2 * STREAMS_PER_TENANT_MAX;
-/// Regular expressions of one query, each of which may compile to `REGEX_BYTES_MAX`.
+/// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
 pub const QUERY_REGEXES_MAX: usize = 16;
-/// Unwrapped numbers that one query keeps one by one, for quantiles and counters: at 32 bytes each, ranks included, they
-/// fit `QUERY_BYTES_MAX`.
+/// The maximum number of unwrapped values that a query keeps individually, for quantiles and counters. At 32 bytes each, including ranks,
+/// they fit in `QUERY_BYTES_MAX`.
 pub const QUERY_NUMBERS_MAX: usize = 2 * MIB;
-/// Range expressions of one query, each of which scans every shard.
+/// The maximum number of range expressions per query. Each scans every shard.
 pub const QUERY_RANGES_MAX: usize = 4;
-/// Records by offset of one answer; `PARTIAL_BYTES` ends it earlier where they are long.
+/// The maximum number of records in a read by offset. `PARTIAL_BYTES` ends the result earlier if the records are large.
 pub const RECORDS_BY_OFFSET_MAX: usize = 32_768;
-/// Labels of one record within a query, those of its stream and its metadata included; stages find no more.
+/// The maximum number of labels per record in a query, including stream labels and metadata. Pipeline stages extract no more.
 pub const FIELDS_PER_RECORD_MAX: usize = 1_024;
-/// Names and values of the labels that the stages of a query give one record.
+/// The maximum total size of the labels that pipeline stages add to one record.
 pub const FIELD_BYTES_PER_RECORD_MAX: usize = MIB;
-/// What a stage of a query says of what it could not do; the rest is cut off.
+/// The maximum size of a pipeline stage's error details. The rest is truncated.
 pub const ERROR_DETAILS_BYTES_MAX: usize = KIB;
-/// What a template writes for one record, and each text on its way there: at most a line.
+/// The maximum size of a template's output for one record, and of each intermediate string: one line.
 pub const TEMPLATE_BYTES_MAX: usize = LINE_BYTES_MAX;
-/// Bytes that a template may go over for one record, some for each step without text. Measured: 2 to 20 ms.
+/// The maximum bytes that a template may process for one record. Steps without text are charged a few bytes each. Measured at 2 to 20 ms.
 pub const TEMPLATE_WORK_MAX: usize = 8 * MIB;
-/// Blocks, parentheses and pipes of a template within each other; it bounds the stack.
+/// The maximum nesting depth of blocks, parentheses and pipes in a template, which bounds the stack.
 pub const TEMPLATE_DEPTH_MAX: usize = 32;
-/// Compiled size of one regular expression.
+/// The maximum compiled size of a regular expression.
 pub const REGEX_BYTES_MAX: usize = MIB;
-/// Nesting of one regular expression.
+/// The maximum nesting depth of a regular expression.
 pub const REGEX_NEST_MAX: u32 = 64;
-/// What one shard's part of a log answer holds before it is cut and continued: it travels as one message.
+/// The size at which a shard's partial result of a log query is closed and continued in another, because each is sent as one message.
 pub const PARTIAL_BYTES: usize = 4 * MIB;
-/// An encoded part of an answer; above, the query is refused.
+/// The maximum size of an encoded partial result. If it is exceeded, the query is refused.
 pub const PARTIAL_BYTES_MAX: usize = 7 * MIB;
-/// Series of an answer about volume: default and most. They are sums, cheaper than those of `SERIES_MAX`.
+/// The default and maximum number of series in a volume result. These are sums, so they are cheaper than those of `SERIES_MAX`.
 pub const VOLUME_SERIES: (usize, usize) = (100, 5_000);
-/// Records that a shard looks at for fields: default and most.
+/// The default and maximum number of records that a shard examines to detect fields.
 pub const FIELD_LINES: (usize, usize) = (100, 5_000);
-/// Fields, or values of one, of an answer: default and most.
+/// The default and maximum number of fields, or of values of one field, in a result.
 pub const FIELDS_PER_ANSWER: (usize, usize) = (1_000, 5_000);
-/// Fields that are held while they are looked for.
+/// The maximum number of fields kept during field detection.
 pub const FIELDS_HELD_MAX: usize = 5_000;
-/// Different values that are counted, of all fields together; their hashes travel as one message.
+/// The maximum number of distinct values counted over all fields. Their hashes are sent as one message.
 pub const FIELD_VALUES_HELD_MAX: usize = 262_144;
-/// Patterns that are held while lines are counted; past them those that are alike are merged and the rarest left out.
+/// The maximum number of patterns kept while counting lines. Beyond that, similar patterns are merged and the rarest are dropped.
 pub const PATTERNS_HELD_MAX: usize = 1_024;
-/// Patterns of an answer: more than a person looks at.
+/// The maximum number of patterns in a result, more than a person would read.
 pub const PATTERNS_PER_ANSWER: usize = 300;
-/// Words of a pattern; the rest of a line is one variable.
+/// The maximum number of words in a pattern. The rest of the line becomes one variable.
 pub const PATTERN_WORDS_MAX: usize = 256;
-/// The part of a line that is cut into words; the rest is one variable.
+/// The maximum prefix of a line that is split into words. The rest becomes one variable.
 pub const PATTERN_LINE_BYTES_MAX: usize = 2 * KIB;

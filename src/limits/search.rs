@@ -1,7 +1,7 @@
-//! Bounds of searches for texts in lines.
+//! Limits of substring searches in lines.
 
-/// Texts that a regular expression is taken apart into, so that they are searched for instead of it: as many as a query's text
-/// holds in `a|b|..`, and what `(?i)` makes of a word of ten letters.
+/// The maximum number of literals that a regular expression is expanded into, to be searched for instead. It covers the longest `a|b|..`
+/// that fits in a query, and the case variants that `(?i)` produces for a ten-letter word.
 pub const REGEX_TEXTS_MAX: usize = 2_048;
-/// Bytes of each of these; it bounds what `(a|b)` many times in a row would take.
+/// The maximum size of each literal, which bounds the expansion of many repetitions of `(a|b)`.
 pub const REGEX_TEXT_BYTES_MAX: usize = 128;
