@@ -290,6 +290,8 @@ pub fn install_segments(
         ([own], [copy]) => vec![SegmentMeta { bytes: copy.bytes, hash: copy.hash, ..*own }],
         _ => copies.to_vec(),
     };
+    let replaced = SegmentMeta::joined(&metas).map(|meta| meta.offsets());
+    assert_eq!(replaced, Some(all.offsets()), "the replacements must cover exactly the offsets that they replace");
     for copy in copies {
         give_name(disk, shard, &part(copy), &copy.name())?;
     }

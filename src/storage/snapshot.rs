@@ -322,6 +322,7 @@ impl Image {
             head.extend_from_slice(&values.to_le_bytes());
         }
         head.extend_from_slice(&self.first_offset.0.to_le_bytes());
+        assert_eq!(head.len(), HEAD_BYTES, "a snapshot header of another size could not be read back");
         head
     }
 
@@ -470,6 +471,7 @@ fn encode_segments(segments: &[SegmentMeta]) -> Vec<Bytes> {
             out.extend_from_slice(&meta.max_timestamp.to_le_bytes());
             out.extend_from_slice(&meta.raw_bytes.to_le_bytes());
         }
+        assert_eq!(out.len(), piece.len() * SEGMENT_BYTES, "a segment entry of another size could not be read back");
         out.into()
     };
     segments.chunks(SNAPSHOT_VALUE_BYTES_MAX / SEGMENT_BYTES).map(encode).collect()

@@ -321,7 +321,8 @@ impl Fetch {
         match outcome {
             Ok(piece) if piece.len() == length as usize => {
                 self.doubted = false;
-                plan.arrived.insert(offset, piece);
+                let duplicate = plan.arrived.insert(offset, piece);
+                assert!(duplicate.is_none(), "the chunk at offset {offset} was requested twice");
             }
             Ok(piece) => {
                 let why =
@@ -338,6 +339,7 @@ impl Fetch {
         let part = self.parts.entry(plan.name(target.file));
         let part = part.or_insert(PartialFile { bytes: 0, of: Some(target.fits.hash), hash: None });
         part.bytes += bytes;
+        assert!(part.bytes <= target.fits.bytes, "a partial file must not grow beyond the length in its manifest");
     }
 
     fn measured(&mut self, name: &str, found: Option<Measured>) {
@@ -370,6 +372,7 @@ impl Fetch {
     fn installed(&mut self, outcome: Result<Installation, String>, effects: &mut Vec<Effect>) {
         match outcome {
             Ok(Installation::Done(arrived)) => {
+                assert!(arrived.position.index >= self.at_least, "the installed snapshot is older than required");
                 self.over = true;
                 effects.push(Effect::Arrived(arrived));
             }
@@ -482,6 +485,8 @@ impl Fetch {
             let name = plan.name(target.file);
             match target.need(self.here.get(&name), self.own.get(&name), self.parts.get(&name), &name) {
                 Need::Nothing => {
+                    let is_drained = self.calls.is_empty() && plan.arrived.is_empty();
+                    assert!(is_drained, "{name} is complete, but some of its chunks are still pending");
                     plan.at += 1;
                     plan.bytes.0 = plan.bytes.0.saturating_add(target.fits.bytes);
                 }
@@ -541,7 +546,11 @@ impl Fetch {
             match target.place(self.here.get(&name), self.own.get(&name)) {
                 Some(FileFit::Named) => {}
                 Some(FileFit::Own(meta)) => own.push(meta),
-                None => drop(copied.insert(name)),
+                None => {
+                    let verified = self.parts.get(&name).and_then(|part| part.hash);
+                    assert_eq!(verified, Some(target.fits.hash), "{name} must be verified before it is installed");
+                    copied.insert(name);
+                }
             }
         }
         let (position, segments) = (plan.manifest.position, plan.manifest.segments.clone());

@@ -75,6 +75,7 @@ impl<'a> SegmentWriter<'a> {
     pub fn push(&mut self, block: &[u8], summary: Summary, streams: &[Stream]) -> Result<(), SegmentError> {
         assert!(block.len() <= BLOCK_INFLATED_BYTES_MAX, "the block is too large: {} bytes", block.len());
         let position = self.position;
+        assert_eq!(position, self.blocks_end(), "the blocks of a segment must be contiguous");
         self.append(block)?;
         let mut ids: Vec<u32> = streams
             .iter()
@@ -91,6 +92,11 @@ impl<'a> SegmentWriter<'a> {
         let len = u32::try_from(block.len()).expect("asserted above");
         self.blocks.push(BlockEntry { summary, position, len, sum: xxh3_64(block), streams: ids.into() });
         Ok(())
+    }
+
+    /// Returns the end of the last block, or of the header if there is none.
+    fn blocks_end(&self) -> u64 {
+        self.blocks.last().map_or(HEAD as u64, |block| block.position + u64::from(block.len))
     }
 
     fn sync(&self) -> Result<(), SegmentError> {
@@ -116,6 +122,7 @@ impl<'a> SegmentWriter<'a> {
             max_timestamp: summaries().map(|summary| summary.max_timestamp).max().expect("a segment holds a block"),
             raw_bytes: summaries().map(|summary| summary.raw_bytes).sum(),
         };
+        assert_eq!(self.position, self.blocks_end(), "the index must directly follow the last block");
         let index = encode_index(&self.streams, &self.blocks);
         let mut foot = Vec::with_capacity(FOOT);
         foot.extend_from_slice(&self.position.to_le_bytes());
@@ -125,6 +132,7 @@ impl<'a> SegmentWriter<'a> {
         foot.extend_from_slice(&sum.to_le_bytes());
         foot.extend_from_slice(&[0; 4]);
         foot.extend_from_slice(MAGIC_END);
+        assert_eq!(foot.len(), FOOT, "a footer of another size could not be read back");
         self.append(&index)?;
         self.append(&foot)?;
         (meta.bytes, meta.hash) = (self.position, self.hash.0.digest128());

@@ -86,6 +86,7 @@ impl Log {
 
 fn release(held: &mut BTreeMap<u64, u64>, location: &Location) {
     let bytes = held.get_mut(&location.generation).expect("every entry is counted in its generation");
+    assert!(*bytes >= u64::from(location.length), "the live bytes of a generation must cover each of its entries");
     *bytes -= u64::from(location.length);
     if *bytes == 0 {
         held.remove(&location.generation);

@@ -346,9 +346,11 @@ impl Wal {
     pub fn flush(&mut self) -> Result<Flushed, StorageError> {
         self.alive()?;
         if self.pending.groups.is_empty() {
+            assert!(self.pending.changes.is_empty(), "a queued record is not part of any pending write");
             return Ok(Flushed::default());
         }
         let pending = std::mem::take(&mut self.pending);
+        assert!(pending.first >= self.first_durable, "a mark must not need a WAL file that may already be recycled");
         let mut flushed = Flushed { records: pending.changes.len() as u64, ..Flushed::default() };
         for group in &pending.groups {
             let written = self.write(group);
@@ -356,6 +358,10 @@ impl Wal {
             flushed.syncs += 1;
         }
         for (owner, item, location) in &pending.changes {
+            if let (Item::Truncate { from }, Some(log)) = (item, self.index.get(*owner)) {
+                let trimmed = log.trimmed.index;
+                assert!(*from > trimmed, "cannot truncate from {from}: entries through {trimmed} are in a snapshot");
+            }
             self.index.apply(*owner, item, *location);
         }
         self.first_durable = pending.first;
@@ -371,6 +377,8 @@ impl Wal {
         self.flush()?;
         let owner = (shard, replica);
         let Some(log) = self.index.get(owner) else { return Ok(Recovered::default()) };
+        let expected = log.last().0 - log.trimmed.index.0;
+        assert_eq!(log.entries.len() as u64, expected, "the Raft log of {shard}, replica {replica}, has a gap");
         let mut hard_state = log.hard_state;
         hard_state.commit = hard_state.commit.clamp(log.trimmed.index, log.last());
         let entries = log.entries.iter().map(|(index, location)| self.read_entry(owner, Index(*index), location));
@@ -394,6 +402,8 @@ impl Wal {
                 break;
             }
             let entry = self.read_entry(owner, Index(*index), location)?;
+            let follows = entries.last().is_none_or(|last: &Entry| last.index.0 + 1 == *index);
+            assert!(follows, "the Raft log of {shard} has a gap before entry {index}");
             bytes += entry.payload.len();
             entries.push(entry);
         }
@@ -447,6 +457,9 @@ impl Wal {
     fn write(&self, group: &Group) -> Result<u64, StorageError> {
         let segment = self.segment(group.generation).expect("a pending write targets a WAL file in use");
         let slices = group.slices();
+        let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
+        assert_eq!(group.at + bytes, segment.end, "a write must contain every record queued for its WAL file");
+        assert!(group.at == 0 || group.at >= segment.header.durable, "a write must not overwrite durable records");
         let name = &segment.file.name;
         if mutant!(AckBeforeSync) {
             self.segments.iter().try_for_each(|segment| segment.file.file.sync()).map_err(io_error("sync", name))?;
@@ -455,7 +468,7 @@ impl Wal {
         if !mutant!(AckBeforeSync) {
             segment.file.file.sync().map_err(io_error("sync", name))?;
         }
-        Ok(slices.iter().map(|slice| slice.len() as u64).sum())
+        Ok(bytes)
     }
 
     fn segment(&self, generation: u64) -> Option<&Segment> {
@@ -547,8 +560,10 @@ impl Wal {
 
     /// Makes `file` the new tail and queues its header and first mark.
     fn roll(&mut self, file: SegmentFile) {
-        self.newest += 1;
         let previous = self.end();
+        assert!(previous.generation <= self.newest, "WAL generations must increase");
+        assert!(file.capacity >= RECORDS_AT + MARK_BYTES, "a WAL file must have space for its header and a mark");
+        self.newest += 1;
         if self.segments.is_empty() {
             self.first = self.newest;
         }
@@ -573,6 +588,7 @@ impl Wal {
 
     /// Starts a pending write to the current tail, beginning with a mark.
     fn open_group(&mut self) {
+        assert!(!self.group_is_open(), "a WAL file gets at most one write per flush");
         let end = self.end();
         self.pending.first = self.first;
         self.pending.groups.push(Group::new(end.generation, end.offset));
@@ -587,6 +603,7 @@ impl Wal {
 
     fn mark(&mut self, durable: WalPosition) {
         let first = self.pending.first;
+        assert!(first <= self.end().generation, "a mark must not declare the tail of the WAL unneeded");
         self.record((ShardId(0), ReplicaId(0)), Item::Mark { durable, first }, Bytes::new());
     }
 
@@ -597,6 +614,8 @@ impl Wal {
         let group = self.pending.groups.last_mut().expect("a group is open");
         let chain = tail.chain;
         let length = record_bytes(&item, &payload);
+        assert_eq!(group.generation, place.generation, "the open group must belong to the tail of the WAL");
+        assert!(tail.end + length <= tail.file.capacity, "a record must fit in the preallocated WAL file");
         let from = group.scratch.len();
         let slot = Slot { place, salt: tail.header.salt, chain };
         tail.chain = encode(&mut group.scratch, slot, owner, &item, &payload);

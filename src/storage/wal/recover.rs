@@ -18,6 +18,7 @@ use crate::storage::disk::Disk;
 use crate::storage::error::{StorageError, io_error};
 
 const BROKEN: &str = "the chain of record checksums is broken";
+const BAD_GENERATIONS: &str = "its generation numbers are inconsistent";
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Result<(Wal, RecoveryReport), StorageError> {
     let (mut files, found) = Files::open(disk, options)?;
@@ -52,6 +53,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: WalOptions, seed: u64) -> Resul
         segments.push_back(new);
     }
     unused.into_iter().try_for_each(|file| files.give_back(file))?;
+    let is_ordered = segments.iter().map(|segment| segment.header.generation).is_sorted();
+    assert!(is_ordered, "recovered WAL files must be in generation order");
     let Replay { index, mut report } = replay;
     report.segments = segments.len();
     let ends = index.iter().map(|(owner, log)| (owner, log.last())).collect();
@@ -82,6 +85,9 @@ fn chain(
         let end = previous.offset;
         match files.remove(&generation) {
             Some((file, header)) => {
+                if header.previous.generation >= generation {
+                    return Err(bad_generations(&file));
+                }
                 previous = header.previous;
                 if needed { chain.push((file, header, end)) } else { doubtful.push(file) }
             }
@@ -122,6 +128,9 @@ impl Tail {
                     durable = durable.max(named.offset);
                 }
             }
+        }
+        if first > header.generation || header.generation == u64::MAX {
+            return Err(bad_generations(&file));
         }
         let end = scanner.at();
         if scanner.ends_torn()? {
@@ -190,6 +199,7 @@ impl Replay {
             room = files.take_room(tail.end - from)?;
         }
         let file = room.ok_or(StorageError::Full { bytes: tail.end - from })?;
+        assert!(from <= tail.durable.max(RECORDS_AT), "every record that is not known to be durable must be rewritten");
         let replaced = from == RECORDS_AT;
         let generation = tail.header.generation + 1;
         let mut header = Header {
@@ -212,6 +222,7 @@ impl Replay {
         files.sync_folder()?;
         let new = Segment { file, header, end: header.durable, chain };
         if replaced {
+            assert!(!self.index.needs(tail.header.generation), "the replaced tail of the WAL still has live records");
             files.give_back(tail.file)?;
             return Ok((None, new));
         }
@@ -238,8 +249,17 @@ impl Replay {
             }
             self.apply(&found, locate(place, u64::from(found.length), continued, &found.item));
         }
+        // The file was scanned once already, but a faulty disk may return different bytes the second time.
+        if scanner.at() != tail.end {
+            let (file, offset) = (tail.file.name.clone(), scanner.at());
+            return Err(StorageError::Damaged { file, offset, durable: tail.end, why: BROKEN });
+        }
         Ok((records, chain))
     }
+}
+
+fn bad_generations(file: &SegmentFile) -> StorageError {
+    StorageError::Damaged { file: file.name.clone(), offset: 0, durable: RECORDS_AT, why: BAD_GENERATIONS }
 }
 
 fn place_of(header: &Header) -> WalPosition {
@@ -249,6 +269,9 @@ fn place_of(header: &Header) -> WalPosition {
 /// Syncs the records, and then the header that adds them to the WAL.
 fn publish(file: &SegmentFile, records: &[u8], header: &Header) -> Result<(), StorageError> {
     let name = &file.name;
+    let end = RECORDS_AT + records.len() as u64;
+    assert!(end <= file.capacity, "the rewritten records must fit in the preallocated WAL file");
+    assert_eq!(header.durable, end, "the header must cover exactly the rewritten records");
     file.file.write_at(RECORDS_AT, &[records]).map_err(io_error("write", name))?;
     if mutant!(TailUnsynced) && records.len() as u64 <= file.capacity / 4 {
         let header = Header { durable: RECORDS_AT, ..*header };

@@ -54,9 +54,13 @@ impl Wal {
 
     /// Frees the files that a durable mark says are no longer needed.
     fn release(&mut self) -> Result<usize, StorageError> {
+        assert!(!self.group_is_open(), "WAL files must not be recycled while a write is pending");
         let mut recycled = 0;
         while self.segments.front().is_some_and(|oldest| oldest.header.generation < self.first_durable) {
             let oldest = self.segments.pop_front().expect("the loop condition saw a file");
+            let generation = oldest.header.generation;
+            assert!(!self.segments.is_empty(), "the tail of the WAL must not be recycled");
+            assert!(!self.index.needs(generation), "WAL generation {generation} still has live records");
             self.files.give_back(oldest.file)?;
             recycled += 1;
         }
@@ -73,6 +77,7 @@ impl Wal {
 
     /// Advances the oldest needed generation past files without live records.
     fn advance(&mut self) {
+        assert!(self.pending.changes.is_empty(), "the index must include all records before it is used to free files");
         let tail = self.end().generation;
         let needed = |generation: &u64| *generation == tail || self.index.needs(*generation);
         let mut generations = self.segments.iter().map(|segment| segment.header.generation);

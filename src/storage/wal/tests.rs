@@ -206,6 +206,19 @@ fn a_damaged_header_and_a_missing_file_are_errors() {
 }
 
 #[test]
+fn a_header_that_declares_its_own_file_unneeded_is_damage() {
+    let disk = LossyDisk::new(1);
+    three_groups(&disk);
+    let file = disk.open("wal/00000001.seg", OpenMode::ReadWrite).unwrap();
+    let mut sector = [0; RECORDS_AT as usize];
+    file.read_at(0, &mut sector).unwrap();
+    let header = Header::decode(&sector).unwrap();
+    file.write_at(0, &[&Header { first: header.generation + 1, ..header }.encode()]).unwrap();
+    let error = refused(&disk);
+    assert!(matches!(error, StorageError::Damaged { offset: 0, .. }), "{error}");
+}
+
+#[test]
 fn an_unsupported_version_is_not_reported_as_damage() {
     let disk = LossyDisk::new(1);
     three_groups(&disk);
