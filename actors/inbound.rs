@@ -102,7 +102,8 @@ impl Inbound for Reception {
 
     fn hello(&self, from_claimed: NodeId, hello: Bytes) -> Result<(), String> {
         let (state, greeting) = (&self.site.board, self.greeting.borrow().clone());
-        let Greeted { hello, announced, build, usage } = greeting.read(from_claimed, &hello, state.cluster().version())?;
+        let Greeted { hello, announced, build, usage } =
+            greeting.read(from_claimed, &hello, state.cluster().version())?;
         state.record_announcement(from_claimed, &announced);
         state.peers().set_supported_version(from_claimed, Level(build.protocol.newest));
         state.tenants().merge_usage((from_claimed, hello.boot), &usage);

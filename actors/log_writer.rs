@@ -40,12 +40,7 @@ pub enum LogWriterMessage {
         reply: Own<ReplicaMessage>,
     },
     /// Sent when a replica actor starts. Replies with the stored Raft log and drops pending requests of older incarnations.
-    Open {
-        shard: ShardId,
-        replica: ReplicaId,
-        incarnation: Incarnation,
-        reply: Own<ReplicaMessage>,
-    },
+    Open { shard: ShardId, replica: ReplicaId, incarnation: Incarnation, reply: Own<ReplicaMessage> },
     /// Allows the WAL to discard entries that a registered snapshot covers.
     Trim {
         shard: ShardId,
@@ -54,10 +49,7 @@ pub enum LogWriterMessage {
         through: Position,
     },
     /// Discards the Raft log of a permanently removed replica. No incarnation of the replica is running.
-    Forget {
-        shard: ShardId,
-        replica: ReplicaId,
-    },
+    Forget { shard: ShardId, replica: ReplicaId },
     /// Reads entries that are no longer in memory, for a slow follower.
     Read {
         shard: ShardId,
@@ -386,7 +378,7 @@ impl MetricSet for WalMetrics {
 }
 
 impl WalMetrics {
-/// Records a durable group commit, and the size of the WAL after it.
+    /// Records a durable group commit, and the size of the WAL after it.
     #[expect(clippy::cast_precision_loss, reason = "a histogram does not need exact sizes")]
     fn wal_committed(&self, group_bytes: u64, took: Duration, wal_bytes: u64) {
         self.fsync.observe(took);
@@ -403,10 +395,10 @@ mod tests {
     #[test]
     fn the_wal_size_is_exported_after_the_first_commit() {
         let registry = Metrics::default();
-let metrics = registry.of::<WalMetrics>();
-let empty = registry.encode().unwrap();
-assert!(!empty.lines().any(|line| line.starts_with("millpond_wal_bytes")), "unexpected sample:\n{empty}");
-metrics.wal_committed(4_096, Duration::from_millis(2), 64 << 20);
+        let metrics = registry.of::<WalMetrics>();
+        let empty = registry.encode().unwrap();
+        assert!(!empty.lines().any(|line| line.starts_with("millpond_wal_bytes")), "unexpected sample:\n{empty}");
+        metrics.wal_committed(4_096, Duration::from_millis(2), 64 << 20);
         assert_scraped(&registry, &["millpond_wal_fsync_seconds_count 1", "millpond_wal_bytes 67108864"]);
     }
 }

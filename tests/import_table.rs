@@ -46,29 +46,29 @@ const CORE: [Rule; 32] = [
 ];
 
 /// The modules of `actors/`.
-const ACTORS: [Rule; 32] = [
+const ACTORS: [Rule; 33] = [
     ("clock", ""),
     ("moment", ""),
     ("tree", ""),
-    ("supervision", "clock moment"),
+    ("metrics", ""),
+    ("supervision", "clock metrics moment"),
     ("env", "clock supervision"),
-    ("metrics", "clock supervision"),
-    ("links", "env supervision"),
+    ("links", "env metrics supervision"),
     ("tls", "env metrics supervision"),
     ("transport", "env links supervision tls"),
     ("secrets", ""),
     ("issuers", "supervision"),
     ("machine", ""),
     ("messages", "links machine"),
-    ("board", "messages supervision"),
+    ("board", "clock messages metrics supervision"),
     ("log_writer", "board env messages metrics supervision"),
-    ("site", "board clock env links log_writer messages metrics supervision"),
-    ("host", "board clock env supervision"),
+    ("site", "board env links log_writer messages metrics supervision"),
+    ("host", "board clock env metrics supervision"),
     ("shards", "board env links log_writer machine messages metrics site supervision"),
     ("metadata", "board env links messages shards site supervision"),
     ("ingest", "board env links messages metrics site supervision"),
     ("query", "board env links messages metrics shards site supervision"),
-    ("backup", "env links messages moment shards site supervision"),
+    ("backup", "env links messages metrics moment shards site supervision"),
     ("audit", "env ingest supervision"),
     ("live", "board links site supervision"),
     (
@@ -76,18 +76,15 @@ const ACTORS: [Rule; 32] = [
         "audit backup board clock env ingest issuers links live messages metadata metrics moment query secrets site supervision tls",
     ),
     ("testbed", "tls"),
+    ("inbound", "links messages metadata shards site supervision"),
     (
-        "node",
-        "audit backup host ingest issuers links listeners log_writer metadata query shards site supervision tls transport",
+        "services",
+        "audit backup host inbound ingest issuers links listeners live log_writer messages metadata query shards site supervision tls transport",
     ),
-    ("inbound", "backup links live messages metadata query shards site supervision"),
-    (
-        "boot",
-        "audit backup board clock env host inbound ingest issuers links listeners live metadata metrics node query secrets \
-         shards site supervision tls transport",
-    ),
+    ("node", "audit backup issuers listeners metadata query services site supervision transport"),
+    ("boot", "board clock env host links listeners metadata node secrets shards site supervision tls transport"),
     ("lib", ""),
-    ("commands", "backup boot env host moment secrets supervision testbed tls tree"),
+    ("commands", "backup boot env host moment node secrets supervision testbed tls tree"),
     ("main", ""),
 ];
 

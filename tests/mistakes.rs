@@ -169,7 +169,7 @@ async fn an_older_copy_of_a_data_folder_is_set_aside_and_costs_no_record() {
         world.cluster.node(id).start().unwrap();
     }
     world.says(2, &["is an older copy"]).await;
-    world.says(2, &["what the data folder held was set aside"]).await;
+    world.says(2, &["the contents of the data directory were quarantined"]).await;
     world.start_node(1).await;
     world.start_node(3).await;
     world.stored(&lines()).await;

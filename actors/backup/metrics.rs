@@ -15,13 +15,16 @@ impl MetricSet for BackupMetrics {
         Self {
             bytes: metrics.add("backup_bytes", "Segment bytes in backups made by this node, either uploaded or reused"),
             backups: metrics.add("backups", "Backups made by this node, by outcome"),
-            last_success: metrics.add("backup_last_success_seconds", "Start time of the newest backup known to this node, in seconds since the Unix epoch"),
+            last_success: metrics.add(
+                "backup_last_success_seconds",
+                "Start time of the newest backup known to this node, in seconds since the Unix epoch",
+            ),
         }
     }
 }
 
 impl BackupMetrics {
-/// Counts a segment that was `uploaded` or `reused`.
+    /// Counts a segment that was `uploaded` or `reused`.
     pub fn backed_up(&self, how: &'static str, bytes: u64) {
         self.bytes.get_or_create(&[("how", how.into())]).inc_by(bytes);
     }

@@ -34,7 +34,12 @@ pub struct Freshness {
 
 impl Freshness {
     pub(super) fn new(cluster: ClusterView) -> Self {
-        Self { cluster, last: watch::Sender::default(), wanted: AtomicBool::new(false), required: AtomicBool::new(false) }
+        Self {
+            cluster,
+            last: watch::Sender::default(),
+            wanted: AtomicBool::new(false),
+            required: AtomicBool::new(false),
+        }
     }
 
     /// Makes readiness depend on a fresh cluster state. For nodes that authenticate their clients.

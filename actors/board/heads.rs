@@ -365,7 +365,11 @@ mod tests {
         }
         assert!(last > limits::HELD_BACK_MAX / 2);
         assert_eq!(pace.admit(now, 16 << 10, 0, heads(192), BUDGET), Admission::Now, "the heads have shrunk");
-        assert_eq!(pace.admit(now, 16 << 10, 0, heads(224), BUDGET), Admission::Now, "the queue of delayed writes was reset");
+        assert_eq!(
+            pace.admit(now, 16 << 10, 0, heads(224), BUDGET),
+            Admission::Now,
+            "the queue of delayed writes was reset"
+        );
     }
 
     #[test]

@@ -165,10 +165,14 @@ impl Board {
             Some(state.ready().is_ok().into())
         });
         let state = self.clone();
-        metrics.gauge("clock_offset_seconds", "Difference between this node's clock and the cluster's median", move || {
-            let offset = state.time().clock_offsets(clock.now()).get(&state.node).copied().unwrap_or_default();
-            Some(offset.unsigned_abs() / 1_000_000_000)
-        });
+        metrics.gauge(
+            "clock_offset_seconds",
+            "Difference between this node's clock and the cluster's median",
+            move || {
+                let offset = state.time().clock_offsets(clock.now()).get(&state.node).copied().unwrap_or_default();
+                Some(offset.unsigned_abs() / 1_000_000_000)
+            },
+        );
     }
 }
 
@@ -235,7 +239,8 @@ mod tests {
     fn announcements_are_used_if_the_local_replica_knows_no_leader() {
         let board = board();
         let shard = ShardId(3);
-        let set_status = |phase, leader| board.shards().set_status(Standing { phase, leader, ..Standing::unknown(shard) });
+        let set_status =
+            |phase, leader| board.shards().set_status(Standing { phase, leader, ..Standing::unknown(shard) });
         set_status(Phase::Serving, Some(NodeId(1)));
         board.record_announcement(NodeId(2), &Announcement::new(true, 0, [shard]));
         assert_eq!(board.shards().leader(shard), Some(NodeId(1)), "the local replica takes precedence");
@@ -263,7 +268,11 @@ mod tests {
         board.record_announcement(NodeId(4), &Announcement::new(true, 0, [shard]));
         board.record_announcement(NodeId(3), &Announcement::new(true, 0, []));
         assert_eq!(board.shards().leader(shard), Some(NodeId(4)));
-        board.shards().set_status(Standing { phase: Phase::Serving, leader: Some(deposed), ..Standing::unknown(shard) });
+        board.shards().set_status(Standing {
+            phase: Phase::Serving,
+            leader: Some(deposed),
+            ..Standing::unknown(shard)
+        });
         board.shards().set_leader_hint(shard, deposed, NodeId(3));
         assert_eq!(board.shards().leader(shard), Some(deposed), "the local replica takes precedence");
     }

@@ -155,7 +155,8 @@ mod tests {
         board.tenants().merge_usage((NodeId(3), Boot(1)), &Vec::new());
         // Node 2 also reports the usage of node 3, and echoes this node's own.
         board
-            .tenants().merge_usage((NodeId(2), Boot(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
+            .tenants()
+            .merge_usage((NodeId(2), Boot(1)), &vec![used(acme, 2, 6_000), used(acme, 3, 2_000), used(acme, 1, 3_000)]);
         assert_eq!(board.tenants().usage(Boot(1)).len(), 3);
         let wait = board.tenants().check_rate("acme").unwrap_err();
         assert!((1_000..=1_001).contains(&wait.as_millis()), "{wait:?}");

@@ -10,10 +10,10 @@ use millpond::cluster::Build;
 use millpond::config::{Config, LogFormat, NodeFile, TlsMode};
 use millpond::id::NodeId;
 use millpond_actors::boot::{self, BootError};
-use millpond_actors::node::Running;
 use millpond_actors::env::End;
 use millpond_actors::host::settings::{self, SettingsError};
 use millpond_actors::host::telemetry;
+use millpond_actors::node::Running;
 use millpond_actors::supervision::Outcome;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -151,7 +151,10 @@ fn read_again(args: &Args, runs_with: &str) {
             if changed.is_empty() {
                 tracing::info!("the configuration is unchanged");
             } else {
-                tracing::info!(changed = changed.join(", "), "the configuration has changed; restart the node to apply it");
+                tracing::info!(
+                    changed = changed.join(", "),
+                    "the configuration has changed; restart the node to apply it"
+                );
             }
         }
         Err(error) => tracing::warn!(%error, "the configuration is invalid; the node keeps its current settings"),

@@ -1,9 +1,9 @@
 //! The host that a node runs on: its disk, clock, threads, configuration files and server log.
 
-pub mod metrics;
 pub mod descriptors;
 pub mod disk;
 pub mod disk_watch;
+pub mod metrics;
 mod open_files;
 pub mod settings;
 pub mod system;

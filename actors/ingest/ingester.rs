@@ -19,19 +19,16 @@ use super::dispatch::{Dispatch, Effect, Event, Surroundings};
 use super::{Content, Landing, Submission};
 use crate::board::{Board, LEADER_POLL, SharedTime};
 use crate::env::{Env, Lane};
+use crate::ingest::metrics::IngestMetrics;
 use crate::ingest::prepare::{Rules, prepare};
 use crate::links::{Links, Method};
 use crate::messages::ReplicaMessage;
 use crate::messages::append::{AppendOutcome, AppendReply};
-use crate::ingest::metrics::IngestMetrics;
 use crate::supervision::{Actor, ActorError, Own};
 
 pub enum IngesterMessage {
     /// Submits a request.
-    Submit {
-        submission: Submission,
-        reply: RpcReplyPort<Landing>,
-    },
+    Submit { submission: Submission, reply: RpcReplyPort<Landing> },
     /// Passes an event to the dispatcher.
     Happened(Event),
 }

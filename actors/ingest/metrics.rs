@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use prometheus_client::metrics::counter::Counter;
 use millpond_api::status::RefusedReport;
+use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
 use crate::metrics::{CounterFamily, MetricSet, Metrics};
@@ -40,8 +40,14 @@ impl MetricSet for IngestMetrics {
             records: metrics.add("ingest_records", "Acknowledged records, by protocol"),
             discarded: metrics.add("discarded_records", "Refused records, by reason"),
             refused: metrics.add("ingest_refused_records", "Refused records, by protocol and reason"),
-            repaired: metrics.add("ingest_repaired_records", "Records modified so that they could be stored, by protocol and reason"),
-            equal_bodies: metrics.add("ingest_equal_bodies", "Requests without an idempotency key that were treated as retries of an identical body, by protocol"),
+            repaired: metrics.add(
+                "ingest_repaired_records",
+                "Records modified so that they could be stored, by protocol and reason",
+            ),
+            equal_bodies: metrics.add(
+                "ingest_equal_bodies",
+                "Requests without an idempotency key that were treated as retries of an identical body, by protocol",
+            ),
             spooled_bytes: metrics.add("ingest_spooled_bytes", "Bytes of Fluent chunks spooled to disk"),
             duplicates: metrics.add("duplicate_parts", "Parts of retried requests that were already stored"),
             refusals: Mutex::default(),
@@ -50,7 +56,7 @@ impl MetricSet for IngestMetrics {
 }
 
 impl IngestMetrics {
-/// Records the response to an ingest request, and the records that it acknowledged.
+    /// Records the response to an ingest request, and the records that it acknowledged.
     pub fn ingested(&self, protocol: &'static str, status: u16, records: u64, raw_bytes: u64) {
         let protocol = ("protocol", Cow::Borrowed(protocol));
         // Avoids an allocation for the most common status.
@@ -115,11 +121,21 @@ mod tests {
     #[test]
     fn requests_and_records_are_exported() {
         let registry = Metrics::default();
-let metrics = registry.of::<IngestMetrics>();
-metrics.ingested("loki", 204, 10, 1_000);
-metrics.ingested("loki", 400, 0, 0);
-metrics.refused("loki", "line_too_long", 2);
-metrics.duplicate();
-        assert_scraped(&registry, &["millpond_ingest_requests_total{protocol=\"loki\",status=\"204\"} 1", "millpond_ingest_requests_total{protocol=\"loki\",status=\"400\"} 1", "millpond_ingest_records_total{protocol=\"loki\"} 10", "millpond_ingest_bytes_total{protocol=\"loki\"} 1000", "millpond_discarded_records_total{reason=\"line_too_long\"} 2", "millpond_duplicate_parts_total 1"]);
+        let metrics = registry.of::<IngestMetrics>();
+        metrics.ingested("loki", 204, 10, 1_000);
+        metrics.ingested("loki", 400, 0, 0);
+        metrics.refused("loki", "line_too_long", 2);
+        metrics.duplicate();
+        assert_scraped(
+            &registry,
+            &[
+                "millpond_ingest_requests_total{protocol=\"loki\",status=\"204\"} 1",
+                "millpond_ingest_requests_total{protocol=\"loki\",status=\"400\"} 1",
+                "millpond_ingest_records_total{protocol=\"loki\"} 10",
+                "millpond_ingest_bytes_total{protocol=\"loki\"} 1000",
+                "millpond_discarded_records_total{reason=\"line_too_long\"} 2",
+                "millpond_duplicate_parts_total 1",
+            ],
+        );
     }
 }

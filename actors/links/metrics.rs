@@ -29,13 +29,13 @@ mod tests {
     use millpond::id::NodeId;
 
     use super::*;
-    use crate::supervision::tests::test_tree;
     use crate::metrics::tests::assert_scraped;
+    use crate::supervision::tests::test_tree;
 
     #[test]
     fn a_peer_that_never_connected_is_down() {
         let registry = Metrics::default();
-register(&registry, &Links::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())], 0));
+        register(&registry, &Links::new(NodeId(1), &test_tree(false), &[(NodeId(2), "nowhere:1".to_owned())], 0));
         assert_scraped(&registry, &["millpond_link_up{peer=\"2\"} 0"]);
     }
 }

@@ -4,8 +4,8 @@
 //! incoming traffic. The link protocol and its guarantees are in `millpond::link`; this module adds mailboxes, timers and reply channels.
 //! It is independent of the message contents and the transport.
 
-pub mod metrics;
 mod known;
+pub mod metrics;
 mod peer_link;
 mod supervisor;
 #[cfg(test)]
@@ -137,10 +137,7 @@ pub enum CallError {
     Timeout(NodeId),
     /// The node responded with an error.
     #[error("node {node} answered with fault {code:?}", code = fault.code)]
-    Fault {
-        node: NodeId,
-        fault: Fault,
-    },
+    Fault { node: NodeId, fault: Fault },
 }
 
 impl CallError {

@@ -149,7 +149,11 @@ impl Inbound for Node {
     }
 
     fn call(&self, _: NodeId, method: Method, body: Bytes, answer: Answer) {
-if method == Method::Append { answer.send(Ok(body)); } else if method == Method::Records { answer.send(Err(Fault::application(Bytes::from_static(b"not now")))); }
+        if method == Method::Append {
+            answer.send(Ok(body));
+        } else if method == Method::Records {
+            answer.send(Err(Fault::application(Bytes::from_static(b"not now"))));
+        }
     }
 
     fn hello(&self, _: NodeId, hello: Bytes) -> Result<(), String> {

@@ -9,8 +9,8 @@ use millpond::protocol::ProtocolError;
 use super::error::{RequestError, status_of};
 use super::spool::Spool;
 use crate::env::Random;
-use crate::ingest::{Content, Gate, Landing, Verdict};
 use crate::ingest::metrics::IngestMetrics;
+use crate::ingest::{Content, Gate, Landing, Verdict};
 use crate::site::Site;
 use crate::site::memory::Charge;
 

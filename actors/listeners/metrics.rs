@@ -16,14 +16,15 @@ impl MetricSet for ListenerMetrics {
     fn register(metrics: &Metrics) -> Self {
         Self {
             logins_failed: metrics.add("logins_failed", "Requests that failed authentication"),
-            logins_deferred: metrics.add("logins_deferred", "Requests answered with 503 because this node could not check their token"),
+            logins_deferred: metrics
+                .add("logins_deferred", "Requests answered with 503 because this node could not check their token"),
             unknown_paths: metrics.add("unknown_paths", "Requests for a path that has no route"),
         }
     }
 }
 
 impl ListenerMetrics {
-pub fn login_failed(&self) {
+    pub fn login_failed(&self) {
         self.logins_failed.inc();
     }
 
@@ -45,7 +46,7 @@ mod tests {
     #[test]
     fn unknown_paths_are_exported() {
         let registry = Metrics::default();
-registry.of::<ListenerMetrics>().unknown_path();
+        registry.of::<ListenerMetrics>().unknown_path();
         assert_scraped(&registry, &["millpond_unknown_paths_total 1"]);
     }
 }

@@ -1,6 +1,5 @@
 //! Client listeners: HTTP, and extra ports for stream and datagram protocols.
 
-pub mod metrics;
 mod chunks;
 mod datagrams;
 pub mod error;
@@ -9,6 +8,7 @@ mod heartbeat;
 pub mod http;
 mod inbox;
 pub mod ingest_handler;
+pub mod metrics;
 pub mod port;
 pub mod port_listener;
 pub mod relay;

@@ -90,7 +90,8 @@ impl Looked {
         self.at = Some(now);
         site.tree.rows(now, |name, row| self.actors.put(version, name, row));
         for shard in site.board.shards().groups() {
-            if let Some(row) = site.board.shards().watch(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing)) {
+            if let Some(row) = site.board.shards().watch(shard).and_then(|seat| ReplicaRow::of(&seat.borrow().standing))
+            {
                 self.replicas.put(version, &shard.to_string(), &row);
             }
         }

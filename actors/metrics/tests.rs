@@ -40,7 +40,8 @@ fn all_users_of_a_set_share_one_instance() {
 fn a_family_without_samples_is_listed_but_not_scraped() {
     let metrics = Metrics::default();
     metrics.register::<Visits>();
-    let family = MetricFamily { name: "millpond_visits".to_owned(), kind: "counter".to_owned(), help: "Visits, by page" };
+    let family =
+        MetricFamily { name: "millpond_visits".to_owned(), kind: "counter".to_owned(), help: "Visits, by page" };
     assert!(metrics.families().contains(&family));
     assert!(!metrics.encode().unwrap().contains("visits"));
 }

@@ -30,7 +30,7 @@ impl MetricSet for QueryMetrics {
 }
 
 impl QueryMetrics {
-/// Records a completed query.
+    /// Records a completed query.
     pub fn queried(&self, kind: &'static str, status: u16, took: Duration) {
         self.duration.get_or_create(&[("kind", kind)]).observe(took);
         self.queries.get_or_create(&[("kind", kind.into()), ("status", status.to_string().into())]).inc();
@@ -60,7 +60,13 @@ mod tests {
     #[test]
     fn completed_queries_are_exported() {
         let registry = Metrics::default();
-registry.of::<QueryMetrics>().queried("range", 200, Duration::from_millis(3));
-        assert_scraped(&registry, &["millpond_queries_total{kind=\"range\",status=\"200\"} 1", "millpond_query_seconds_count{kind=\"range\"} 1"]);
+        registry.of::<QueryMetrics>().queried("range", 200, Duration::from_millis(3));
+        assert_scraped(
+            &registry,
+            &[
+                "millpond_queries_total{kind=\"range\",status=\"200\"} 1",
+                "millpond_query_seconds_count{kind=\"range\"} 1",
+            ],
+        );
     }
 }

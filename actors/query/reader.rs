@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Scope;
 use super::peer::{Leaving, PeerRequest, PeerSource, Ticket};
 use super::turns::{Cost, Held, Turn, Turns};
-use crate::query::metrics::QueryMetrics;
 use crate::board::{LEADER_POLL, Phase};
 use crate::env::Lane;
 use crate::links::{CallError, FaultCode, Method};
 use crate::messages::{ReadRefusal, ReplicaMessage};
+use crate::query::metrics::QueryMetrics;
 use crate::shards::scrubber::{ScrubberMessage, Suspect, scrubber_seat};
 use crate::site::Site;
 
@@ -429,7 +429,10 @@ impl Reader {
                 Ok(part) => return Ok(part),
                 Err(Refusal::Failed { error: QueryError::Damaged { .. }, .. }) => {}
                 Err(Refusal::Failed { error, .. }) => return Err(error),
-                Err(Refusal::NotNow(why)) => unreached = Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}")),
+                Err(Refusal::NotNow(why)) => {
+                    unreached =
+                        Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}"))
+                }
             }
         }
         Err(unreached.map_or(damage, |why| QueryError::Unavailable { shard, why }))

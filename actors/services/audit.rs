@@ -14,5 +14,6 @@ pub fn handle(site: &Site) -> Audit {
 pub fn service(site: &Site, audit: &Audit, gate: &Gate) -> Service {
     let node = site.config.node.name.to_string();
     let arguments = KeeperArguments { audit: audit.clone(), gate: gate.clone(), node };
-    Service::new("audit").child(ChildSpec::new(audit.keeper(), site.env.knobs.isolated, move || (Keeper, arguments.clone())))
+    Service::new("audit")
+        .child(ChildSpec::new(audit.keeper(), site.env.knobs.isolated, move || (Keeper, arguments.clone())))
 }

@@ -9,7 +9,9 @@ use crate::supervision::{ChildSpec, ROOT};
 pub fn service(site: &Site) -> Service {
     metrics::register(&site.metrics, &site.env.disk, &site.board);
     let (limits, board, env) = (site.config.node.limits, site.board.clone(), site.env.clone());
-    Service::new("disk").child(ChildSpec::new(&site.tree.seat("disk", Some(ROOT)), site.env.knobs.isolated, move || {
-        (DiskWatch, DiskWatchArguments { limits, board: board.clone(), env: env.clone() })
-    }))
+    Service::new("disk").child(ChildSpec::new(
+        &site.tree.seat("disk", Some(ROOT)),
+        site.env.knobs.isolated,
+        move || (DiskWatch, DiskWatchArguments { limits, board: board.clone(), env: env.clone() }),
+    ))
 }

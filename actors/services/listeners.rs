@@ -16,7 +16,12 @@ use crate::supervision::{ChildSpec, Restart};
 const SUPERVISOR: &str = "listeners";
 
 /// Without `listening`, the supervisor has no children. `closing` becomes true when the node shuts down.
-pub fn service(site: &Site, listening: Option<Listening>, http: HttpService, closing: watch::Receiver<bool>) -> Service {
+pub fn service(
+    site: &Site,
+    listening: Option<Listening>,
+    http: HttpService,
+    closing: watch::Receiver<bool>,
+) -> Service {
     site.metrics.register::<ListenerMetrics>();
     let insecure = site.config.node.insecure.into();
     site.metrics.gauge("insecure", "1 if a listener accepts remote connections without TLS", move || Some(insecure));
@@ -25,7 +30,8 @@ pub fn service(site: &Site, listening: Option<Listening>, http: HttpService, clo
         HttpArguments { listening, service: http, places, closing }
     });
     let context = site.clone();
-    Service::new(SUPERVISOR).supervisor(site, move || arguments.iter().flat_map(|http| listeners(&context, http)).collect())
+    Service::new(SUPERVISOR)
+        .supervisor(site, move || arguments.iter().flat_map(|http| listeners(&context, http)).collect())
 }
 
 fn listeners(site: &Site, http: &HttpArguments) -> Vec<ChildSpec> {

@@ -93,7 +93,11 @@ fn bell_service(site: &Site, method: Method, peer_methods: oneshot::Sender<PeerM
             let _ = peer_methods.send(methods.clone());
             spec
         })
-        .routes(Routes::builder(RouteClass::Admin, address.clone()).get("/api/v1/bell", RequiredAccess::OPERATE, handler).build())
+        .routes(
+            Routes::builder(RouteClass::Admin, address.clone())
+                .get("/api/v1/bell", RequiredAccess::OPERATE, handler)
+                .build(),
+        )
         .peer_method(method, &address, |bell, _| drop(ring(bell)))
 }
 
@@ -110,7 +114,12 @@ async fn a_new_service_needs_only_an_entry_in_the_list() {
     let call = PeerCall { from: NodeId(2), body: Bytes::new(), answer: detached_answer(&site.tree) };
     peer_methods.await.unwrap().dispatch(Method::Live, call);
 
-    assert!(node.http().routes().entries().any(|route| route == (&HttpMethod::GET, "/api/v1/bell", RequiredAccess::OPERATE)));
+    assert!(
+        node.http()
+            .routes()
+            .entries()
+            .any(|route| route == (&HttpMethod::GET, "/api/v1/bell", RequiredAccess::OPERATE))
+    );
     let request = Request::get("/api/v1/bell").body(Body::empty()).unwrap();
     let response = node.http().serve(request, &ConnectionInfo::default()).await;
     assert_eq!(response.status(), StatusCode::OK);

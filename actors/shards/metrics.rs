@@ -38,7 +38,7 @@ impl MetricSet for ShardMetrics {
 }
 
 impl ShardMetrics {
-/// Records the time that an entry proposed on this node took to be committed and applied.
+    /// Records the time that an entry proposed on this node took to be committed and applied.
     pub fn committed(&self, took: Duration) {
         self.commit.observe(took);
     }
@@ -85,7 +85,7 @@ impl MetricSet for TransferMetrics {
 }
 
 impl TransferMetrics {
-/// Counts bytes that were `fetched` from a peer or `served` to one.
+    /// Counts bytes that were `fetched` from a peer or `served` to one.
     pub fn transferred(&self, direction: &'static str, bytes: u64) {
         self.bytes.get_or_create(&[("direction", direction.into())]).inc_by(bytes);
     }
@@ -111,13 +111,14 @@ impl MetricSet for ScrubMetrics {
             bytes: metrics.add("scrub_bytes", "Bytes that the scrubber has read to check for corruption"),
             damaged: metrics.add("scrub_damaged", "Files found to be damaged or missing"),
             repairs: metrics.add("repairs", "Completed file repairs, by outcome"),
-            divergence: metrics.add("divergence", "Segments whose records differ from those of another replica at the same offsets"),
+            divergence: metrics
+                .add("divergence", "Segments whose records differ from those of another replica at the same offsets"),
         }
     }
 }
 
 impl ScrubMetrics {
-pub fn scrubbed(&self, bytes: u64) {
+    pub fn scrubbed(&self, bytes: u64) {
         self.bytes.inc_by(bytes);
     }
 
@@ -160,13 +161,21 @@ pub fn register(metrics: &Metrics, state: &Board) {
     per_shard("shard_unapplied_entries", "Entries that are committed but not yet applied", |status| {
         Some(status.committed.0.saturating_sub(status.applied.0))
     });
-    per_shard("follower_lag_entries", "Committed entries that the slowest follower of a shard led by this node lacks", follower_lag);
+    per_shard(
+        "follower_lag_entries",
+        "Committed entries that the slowest follower of a shard led by this node lacks",
+        follower_lag,
+    );
 
     let count_shards = |name, help, matches: fn(&Standing) -> bool| {
         let state = state.clone();
         metrics.gauge(name, help, move || Some(state.shards().statuses().into_iter().filter(matches).count() as u64));
     };
-    count_shards("under_replicated_shards", "Shards led by this node that have an unreachable or lagging replica", is_under_replicated);
+    count_shards(
+        "under_replicated_shards",
+        "Shards led by this node that have an unreachable or lagging replica",
+        is_under_replicated,
+    );
     count_shards("leaderless_shards", "Shards for which this node knows no leader", |status| status.leader.is_none());
 }
 
@@ -189,29 +198,64 @@ mod tests {
     use millpond::id::{Index, NodeId, ReplicaId, ShardId};
 
     use super::*;
-    use crate::supervision::tests::test_tree;
     use crate::metrics::tests::assert_scraped;
+    use crate::supervision::tests::test_tree;
 
     #[test]
     fn events_are_exported() {
         let registry = Metrics::default();
-let (shard, transfer) = (registry.of::<ShardMetrics>(), registry.of::<TransferMetrics>());
-shard.committed(Duration::from_millis(5));
-shard.sealed(1 << 20, 90_000, Duration::from_millis(8));
-shard.compacted(170_000, Duration::from_millis(9));
-shard.dropped(2, 9_000);
-transfer.transferred("fetched", 7);
-transfer.transfer_ended("arrived");
-        assert_scraped(&registry, &["millpond_commit_seconds_count 1", "millpond_sealed_bytes_total 1048576", "millpond_segment_written_bytes_total{by=\"seal\"} 90000", "millpond_segment_written_bytes_total{by=\"merge\"} 170000", "millpond_merge_seconds_count 1", "millpond_retention_dropped_segments_total 2", "millpond_retention_dropped_bytes_total 9000", "millpond_transfer_bytes_total{direction=\"fetched\"} 7", "millpond_transfers_total{outcome=\"arrived\"} 1"]);
+        let (shard, transfer) = (registry.of::<ShardMetrics>(), registry.of::<TransferMetrics>());
+        shard.committed(Duration::from_millis(5));
+        shard.sealed(1 << 20, 90_000, Duration::from_millis(8));
+        shard.compacted(170_000, Duration::from_millis(9));
+        shard.dropped(2, 9_000);
+        transfer.transferred("fetched", 7);
+        transfer.transfer_ended("arrived");
+        assert_scraped(
+            &registry,
+            &[
+                "millpond_commit_seconds_count 1",
+                "millpond_sealed_bytes_total 1048576",
+                "millpond_segment_written_bytes_total{by=\"seal\"} 90000",
+                "millpond_segment_written_bytes_total{by=\"merge\"} 170000",
+                "millpond_merge_seconds_count 1",
+                "millpond_retention_dropped_segments_total 2",
+                "millpond_retention_dropped_bytes_total 9000",
+                "millpond_transfer_bytes_total{direction=\"fetched\"} 7",
+                "millpond_transfers_total{outcome=\"arrived\"} 1",
+            ],
+        );
     }
 
     #[test]
     fn gauges_follow_the_status_of_the_shards() {
         let registry = Metrics::default();
-let state = Board::new(NodeId(1), 2, &test_tree(false));
-register(&registry, &state);
-let follower = Follower { replica: ReplicaId(2), learner: false, caught_up: false, node: NodeId(2), matched: Index(2), active: true, needs_snapshot: false };
-state.shards().set_status(Standing { role: Role::Leader, leader: Some(NodeId(1)), committed: Index(42), followers: vec![follower], ..Standing::unknown(ShardId(1)) });
-        assert_scraped(&registry, &["millpond_shard_role{shard=\"1\",role=\"leader\"} 1", "millpond_under_replicated_shards 1", "millpond_leaderless_shards 1", "millpond_follower_lag_entries{shard=\"1\"} 40"]);
+        let state = Board::new(NodeId(1), 2, &test_tree(false));
+        register(&registry, &state);
+        let follower = Follower {
+            replica: ReplicaId(2),
+            learner: false,
+            caught_up: false,
+            node: NodeId(2),
+            matched: Index(2),
+            active: true,
+            needs_snapshot: false,
+        };
+        state.shards().set_status(Standing {
+            role: Role::Leader,
+            leader: Some(NodeId(1)),
+            committed: Index(42),
+            followers: vec![follower],
+            ..Standing::unknown(ShardId(1))
+        });
+        assert_scraped(
+            &registry,
+            &[
+                "millpond_shard_role{shard=\"1\",role=\"leader\"} 1",
+                "millpond_under_replicated_shards 1",
+                "millpond_leaderless_shards 1",
+                "millpond_follower_lag_entries{shard=\"1\"} 40",
+            ],
+        );
     }
 }

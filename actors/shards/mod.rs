@@ -7,8 +7,8 @@
 //! It also sends ticks to every replica, and requests seals of the largest heads if the node exceeds its head memory limit. After a restart
 //! it starts its shards again and resumes pending deletions. No data is lost.
 
-pub mod metrics;
 pub mod copies;
+pub mod metrics;
 pub mod replica;
 pub mod roster;
 pub mod scrubber;

@@ -27,11 +27,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
 use crate::board::{Phase, Standing};
 use crate::links::Method;
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::fetcher::{FetchReply, FetcherMessage, fetcher_seat};
+use crate::shards::metrics::{ScrubMetrics, TransferMetrics};
 use crate::site::Site;
 use crate::site::folder::Folder;
 use crate::supervision::{Actor, ActorError, Address, ChildSpec, Own};

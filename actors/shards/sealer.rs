@@ -17,11 +17,11 @@ use millpond::shard::lifecycle::SealStage;
 use millpond::storage::segment::Segment;
 use tokio::time::Instant;
 
-use crate::shards::metrics::ShardMetrics;
 use crate::env::Lane;
 use crate::machine::{self, MachineError, SealWork, Written};
 use crate::messages::ReplicaMessage;
 use crate::shards::copies::blocks::{self, Fetched};
+use crate::shards::metrics::ShardMetrics;
 use crate::shards::scrubber::{ScrubberMessage, Suspect};
 use crate::site::Site;
 use crate::site::folder::Folder;

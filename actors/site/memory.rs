@@ -149,10 +149,13 @@ mod tests {
     #[test]
     fn capacity_and_usage_are_exported() {
         let registry = Metrics::default();
-let pools = Accounts { queries: Account::new(9), ..Accounts::default() };
-pools.register_metrics(&registry);
-let _reservation = pools.queries.charge(4).unwrap();
-        assert_scraped(&registry, &["millpond_memory_planned_bytes{by=\"queries\"} 9", "millpond_memory_used_bytes{by=\"queries\"} 4"]);
+        let pools = Accounts { queries: Account::new(9), ..Accounts::default() };
+        pools.register_metrics(&registry);
+        let _reservation = pools.queries.charge(4).unwrap();
+        assert_scraped(
+            &registry,
+            &["millpond_memory_planned_bytes{by=\"queries\"} 9", "millpond_memory_used_bytes{by=\"queries\"} 4"],
+        );
     }
 
     #[test]

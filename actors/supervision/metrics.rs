@@ -15,7 +15,9 @@ pub fn register(metrics: &Metrics, tree: &TreeHandle) {
         });
     };
     per_actor("actor_mailbox", "Messages queued in an actor's mailbox", Gauge, ActorRecord::depth);
-    per_actor("actor_running", "1 if an actor is running", Gauge, |actor| (actor.state() == ActorState::Running).into());
+    per_actor("actor_running", "1 if an actor is running", Gauge, |actor| {
+        (actor.state() == ActorState::Running).into()
+    });
     per_actor("actor_restarts", "Restarts of an actor", Counter, ActorRecord::restarts);
     per_actor("actor_messages", "Messages handled by an actor", Counter, ActorRecord::handled);
 }
@@ -23,16 +25,19 @@ pub fn register(metrics: &Metrics, tree: &TreeHandle) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::tests::assert_scraped;
     use crate::supervision::Address;
     use crate::supervision::tests::test_tree;
-    use crate::metrics::tests::assert_scraped;
 
     #[test]
     fn every_registered_actor_is_exported() {
         let registry = Metrics::default();
-let tree = test_tree(false);
-let _: Address<()> = tree.seat("ingest", None);
-register(&registry, &tree);
-        assert_scraped(&registry, &["millpond_actor_mailbox{actor=\"ingest\"} 0", "millpond_actor_restarts_total{actor=\"ingest\"} 0"]);
+        let tree = test_tree(false);
+        let _: Address<()> = tree.seat("ingest", None);
+        register(&registry, &tree);
+        assert_scraped(
+            &registry,
+            &["millpond_actor_mailbox{actor=\"ingest\"} 0", "millpond_actor_restarts_total{actor=\"ingest\"} 0"],
+        );
     }
 }

@@ -12,11 +12,11 @@
 //!
 //! This module knows nothing about specific actors.
 
-pub mod metrics;
 mod actor;
 mod budget;
 mod children;
 mod history;
+pub mod metrics;
 mod record;
 mod root;
 mod seat;

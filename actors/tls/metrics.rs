@@ -11,13 +11,16 @@ pub struct TlsMetrics {
 impl MetricSet for TlsMetrics {
     fn register(metrics: &Metrics) -> Self {
         Self {
-            expires: metrics.add("certificate_expires_seconds", "Earliest expiry of this node's certificates, in seconds since the Unix epoch"),
+            expires: metrics.add(
+                "certificate_expires_seconds",
+                "Earliest expiry of this node's certificates, in seconds since the Unix epoch",
+            ),
         }
     }
 }
 
 impl TlsMetrics {
-/// Records the earliest expiry, in seconds since the Unix epoch.
+    /// Records the earliest expiry, in seconds since the Unix epoch.
     pub fn certificate_expires(&self, at: i64) {
         self.expires.set(at);
     }

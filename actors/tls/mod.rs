@@ -4,9 +4,9 @@
 //! no one else, so one node cannot impersonate another. The files are reloaded when they change. New connections use the new files, and an
 //! open connection is closed if its peer's certificate is no longer trusted.
 
-pub mod metrics;
 mod error;
 mod files;
+pub mod metrics;
 mod revoked;
 mod session;
 pub mod shown;

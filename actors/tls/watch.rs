@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::{Expiry, Tls, TlsError, Trusted};
 use crate::env::{Env, Lane};
-use crate::tls::metrics::TlsMetrics;
 use crate::supervision::{Actor, ActorError, Own};
+use crate::tls::metrics::TlsMetrics;
 
 const DAY: i64 = 86_400;
 

@@ -243,7 +243,8 @@ impl Operators {
 
     fn transfer(&self, cluster: &Cluster, shard: ShardId, pick: u64) -> Attempt {
         let Some(placement) = cluster.placement(shard) else { return Attempt::Again("it has no place yet".to_owned()) };
-        let leads = |up: &Up| up.site.board.shards().status(shard).is_some_and(|standing| standing.role == Role::Leader);
+        let leads =
+            |up: &Up| up.site.board.shards().status(shard).is_some_and(|standing| standing.role == Role::Leader);
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
             return Attempt::Again("nobody leads it".to_owned());
         };

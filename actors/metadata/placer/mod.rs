@@ -287,7 +287,10 @@ pub fn leave_leadership(site: &Site) -> bool {
     let led = standings.filter(|standing| standing.role == Role::Leader && !standing.followers.is_empty());
     led.fold(false, |_, standing| {
         let able = |follower: &&Follower| {
-            follower.active && !follower.learner && !follower.needs_snapshot && site.board.peers().may_lead(follower.node)
+            follower.active
+                && !follower.learner
+                && !follower.needs_snapshot
+                && site.board.peers().may_lead(follower.node)
         };
         let to = standing.followers.iter().filter(able).max_by_key(|follower| follower.matched);
         if let (Some(to), Some(replica)) = (to, site.board.shards().replica(standing.shard)) {

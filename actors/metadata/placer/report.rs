@@ -79,7 +79,8 @@ impl NodeReport {
         };
         let state = site
             .board
-            .freshness().last_confirmation()
+            .freshness()
+            .last_confirmation()
             .map(|last| StateAge { applied: site.board.cluster().borrow().applied(), age: last.as_of.elapsed() });
         Self {
             state,

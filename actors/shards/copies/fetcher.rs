@@ -17,8 +17,8 @@ use millpond::transfer::{Effect, Event, Failure, Fetch};
 use millpond_api::moves::CopyKind;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::shards::metrics::TransferMetrics;
 use crate::links::{CallError, FaultCode, Method};
+use crate::shards::metrics::TransferMetrics;
 use crate::site::Site;
 use crate::site::copies::CopyProgress;
 use crate::site::folder::Folder;

@@ -12,9 +12,9 @@ use millpond::storage::snapshot::SnapshotError;
 use millpond::transfer::wire::{ChunkRequest, Manifest, ManifestRequest, Refusal};
 use millpond::transfer::{Purpose, TransferError};
 
-use crate::shards::metrics::TransferMetrics;
 use crate::env::Lane;
 use crate::links::{Answer, Fault, FaultCode};
+use crate::shards::metrics::TransferMetrics;
 use crate::site::Site;
 
 /// The number of attempts to lease the newest snapshot, which a newer one may replace at any time.

@@ -37,9 +37,9 @@ use crate::log_writer::LogWriterMessage;
 use crate::machine::{Machine, Origin};
 use crate::messages::append::{AppendOutcome, AppendReply};
 use crate::messages::{ReadRefusal, ReplicaMessage};
-use crate::shards::metrics::ShardMetrics;
 use crate::shards::Group;
 use crate::shards::copies::fetcher::FetcherMessage;
+use crate::shards::metrics::ShardMetrics;
 use crate::shards::sealer::SealerMessage;
 use crate::shards::snapshotter::SnapshotterMessage;
 use crate::site::folder::Folder;
@@ -181,7 +181,11 @@ impl Drop for ReplicaState {
     /// Publishes that the replica is down, so that it does not appear to be leader after a stop or a crash.
     fn drop(&mut self) {
         let Group { shard, id, .. } = self.arguments.group;
-        self.arguments.board.shards().set_status(Standing { phase: Phase::Down, replica: Some(id), ..Standing::unknown(shard) });
+        self.arguments.board.shards().set_status(Standing {
+            phase: Phase::Down,
+            replica: Some(id),
+            ..Standing::unknown(shard)
+        });
     }
 }
 

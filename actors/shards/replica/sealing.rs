@@ -79,7 +79,8 @@ impl LifecycleContext for ReplicaContext<'_> {
 
     fn has_memory_pressure(&self) -> bool {
         let ReplicaArguments { board, budget, .. } = self.arguments;
-        let (heads, peers) = (board.shards().heads(budget), board.peers().max_pressure(self.locations.values().copied()));
+        let (heads, peers) =
+            (board.shards().heads(budget), board.peers().max_pressure(self.locations.values().copied()));
         budget.fills(heads) || budget.pressure(heads).excess.max(peers.excess) > 0
     }
 

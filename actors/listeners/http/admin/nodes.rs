@@ -105,7 +105,8 @@ async fn nodes(NodesState { site, .. }: NodesState, _: Request) -> Response {
 pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
     let cluster = site.board.cluster().borrow().clone();
     let links: BTreeMap<NodeId, PeerReport> = site.links.peers().into_iter().map(|peer| (peer.node, peer)).collect();
-    let leaders: Vec<NodeId> = (0..site.board.shards().count()).filter_map(|shard| site.board.shards().leader(ShardId(shard))).collect();
+    let leaders: Vec<NodeId> =
+        (0..site.board.shards().count()).filter_map(|shard| site.board.shards().leader(ShardId(shard))).collect();
     let ahead = site.board.time().clock_offsets(site.env.clock.now());
     let report = |(&id, member): (&NodeId, &Member)| {
         let (link, reason) =
@@ -113,7 +114,12 @@ pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
         MemberReport {
             name: site.config.cluster.node(id).map(|member| member.name.to_string()),
             url: node_url(site, id),
-            new_store: site.board.peers().empty_data_dir(id).filter(|store| *store != member.store).map(|store| store.to_string()),
+            new_store: site
+                .board
+                .peers()
+                .empty_data_dir(id)
+                .filter(|store| *store != member.store)
+                .map(|store| store.to_string()),
             link: link.to_owned(),
             reason,
             clock_ahead_ms: ahead.get(&id).copied().unwrap_or_default() / 1_000_000,
@@ -122,7 +128,8 @@ pub(super) async fn cluster_report(site: &Site) -> ClusterReport {
         }
     };
     // A node that is not a member does not know the cluster version.
-    let upgrade = cluster.identity().map(|_| upgrade_report(&cluster.upgrade(&site.board.peers().supported_versions())));
+    let upgrade =
+        cluster.identity().map(|_| upgrade_report(&cluster.upgrade(&site.board.peers().supported_versions())));
     ClusterReport {
         seen_from: site.env.node,
         cluster: cluster.identity().map(|cluster| cluster.to_string()),

@@ -19,9 +19,9 @@ use millpond_api::tree::{ActorReport, ActorState, NodeTree, TreeReport};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::ingest::metrics::IngestMetrics;
 use crate::backup::Backups;
 use crate::board::Board;
+use crate::ingest::metrics::IngestMetrics;
 use crate::listeners::http::common::response::json;
 use crate::listeners::http::common::urls::node_urls;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
@@ -262,8 +262,8 @@ mod tests {
 
     async fn node(crash_allowed: bool, ready: Result<(), String>) -> Node {
         let tree = test_tree(crash_allowed);
-let metrics = Arc::new(Metrics::default());
-crate::supervision::metrics::register(&metrics, &tree);
+        let metrics = Arc::new(Metrics::default());
+        crate::supervision::metrics::register(&metrics, &tree);
         let _: Address<()> = tree.seat("shard-1", None);
         let address = tree.seat("shard-1/replica", Some("shard-1"));
         let replica = spawn_root(&address, Idle, ()).await.unwrap();

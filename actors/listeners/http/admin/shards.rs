@@ -42,7 +42,8 @@ pub fn routes(site: Site) -> Routes {
 }
 
 async fn shards(site: Site, _: Request) -> Response {
-    let shards: Vec<ShardReport> = site.board.shards().statuses().into_iter().map(|standing| report(&site, standing)).collect();
+    let shards: Vec<ShardReport> =
+        site.board.shards().statuses().into_iter().map(|standing| report(&site, standing)).collect();
     json(StatusCode::OK, &shards)
 }
 

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 use super::request::scope;
 use super::streaming;
-use crate::query::metrics::QueryMetrics;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::common::params::{Params, parse_shard};
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, Routes, path_param};
+use crate::query::metrics::QueryMetrics;
 use crate::query::{Page, QueryGate, Source};
 
 const LIMIT_DEFAULT: u64 = 1_000;

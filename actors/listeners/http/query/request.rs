@@ -17,11 +17,11 @@ use millpond::retention::Hidden;
 use tokio::time::Instant;
 
 use super::streaming;
-use crate::query::metrics::QueryMetrics;
 use crate::listeners::error::RequestError;
 use crate::listeners::http::auth::caller_identity;
 use crate::listeners::http::common::headers::named_tenant;
 use crate::listeners::http::common::params::{Params, decode_segment};
+use crate::query::metrics::QueryMetrics;
 use crate::query::{QueryGate, Question, Scope};
 
 /// Selects the encoding of structured metadata in the response.

@@ -29,8 +29,8 @@ use crate::listeners::http::common::body::drain;
 use crate::listeners::http::routes::{RequiredAccess, RouteClass, RouteMatch, Routes};
 use crate::listeners::http::websocket;
 use crate::listeners::ingest_handler::IngestHandler;
-use crate::listeners::port::PortSettings;
 use crate::listeners::metrics::ListenerMetrics;
+use crate::listeners::port::PortSettings;
 use crate::site::Site;
 
 const UNKNOWN_PATH: &str = "unknown path: send records to /loki/api/v1/push, /v1/logs, /_bulk or /api/v1/records and queries to /loki/api/v1/query_range; \

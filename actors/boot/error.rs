@@ -1,0 +1,87 @@
+//! The reasons why a node does not start.
+
+use std::io::{self, ErrorKind};
+
+use millpond::class::Class;
+use millpond::id::{ClusterId, NodeId};
+use millpond::storage::error::StorageError;
+use millpond::storage::snapshot::SnapshotError;
+
+use crate::host::disk::FolderError;
+use crate::tls::TlsError;
+
+/// An error that prevents a node from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum BootError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// The WAL cannot be recovered.
+    #[error(transparent)]
+    Log(#[from] StorageError),
+    /// The node is a member of a cluster but has no WAL. If it started, it could vote twice in one term.
+    #[error(
+        "this data directory belongs to cluster {cluster}, but its log is gone: `wal` is missing or empty. If `wal` is on a \
+         separate file system, mount that and start again. If the WAL is lost, give node {node} an empty data directory \
+         and run `millpond node replace`"
+    )]
+    LogGone { cluster: ClusterId, node: NodeId },
+    /// The newest WAL file that the registry has recorded is missing.
+    #[error(
+        "part of the WAL is missing: `wal` is older than the rest of the data directory. It may have been restored from a \
+         backup, or one of its files was deleted. If you still have the current WAL, put it back and start again. Otherwise give \
+         node {node} an empty data directory and run `millpond node replace`"
+    )]
+    LogOlder { node: NodeId },
+    /// The contents of a stale data directory cannot be quarantined.
+    #[error(
+        "this data directory is a stale copy, and its contents cannot be quarantined: {0}. Move them away and start again"
+    )]
+    Aside(io::Error),
+    /// The configured number of shards differs from the cluster's, so records would be routed to the wrong shards.
+    #[error(
+        "the cluster was formed with {formed} shards, and `shards` is {configured} in the cluster settings of this node. \
+         The number cannot change: set `shards = {formed}` on every node"
+    )]
+    Shards { formed: u32, configured: u32 },
+    /// The registry cannot be read.
+    #[error(transparent)]
+    Registry(#[from] SnapshotError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The admin key cannot be read or created.
+    #[error("{folder}/admin.key: {source}")]
+    AdminKey { folder: String, source: io::Error },
+    #[error("cannot listen on {address} for {what}: {source}{}", listen_advice(source))]
+    Listen { address: String, what: &'static str, source: io::Error },
+    #[error("cannot start threads: {0}")]
+    Threads(io::Error),
+    /// An actor failed to start.
+    #[error("the node did not start: {0}")]
+    Actors(String),
+}
+
+impl BootError {
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Folder(error) => error.class(),
+            Self::Log(error) => error.class(),
+            Self::Registry(error) => error.class(),
+            Self::Tls(error) => error.class(),
+            Self::Listen { .. } | Self::Threads(_) | Self::AdminKey { .. } => Class::Retry,
+            Self::LogGone { .. } | Self::LogOlder { .. } | Self::Aside(_) | Self::Shards { .. } | Self::Actors(_) => {
+                Class::Fatal
+            }
+        }
+    }
+}
+
+/// Returns advice to append to the error of a failed bind, or an empty string.
+fn listen_advice(source: &io::Error) -> &'static str {
+    let advice = [
+        (ErrorKind::AddrInUse, "; is another node running there?"),
+        (ErrorKind::AddrNotAvailable, "; this host does not have that address"),
+        (ErrorKind::PermissionDenied, "; ports below 1024 require privileges, so choose a higher port"),
+    ];
+    advice.into_iter().find(|(kind, _)| *kind == source.kind()).map_or("", |(_, advice)| advice)
+}
