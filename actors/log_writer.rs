@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use millpond::entry::{Entry, EntryKind, Position, Recovered};
 use millpond::id::{Incarnation, Index, ReplicaId, ShardId};
@@ -72,7 +73,7 @@ pub enum LogWriterMessage {
 pub struct Committed {
     wal: Wal,
     outcome: Result<Group, StorageError>,
-    took: std::time::Duration,
+    took: Duration,
 }
 
 /// The effects of one group commit.

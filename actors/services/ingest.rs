@@ -24,9 +24,9 @@ pub fn gate(site: &Site) -> Gate {
 
 pub fn service(site: &Site, gate: &Gate, handler: &IngestHandler) -> Service {
     site.metrics.register::<IngestMetrics>();
-    let (context, gate) = (site.clone(), gate.clone());
+    let (for_child, gate) = (site.clone(), gate.clone());
     Service::new(SUPERVISOR)
-        .supervisor(site, move || gate.ingesters().iter().map(|address| ingester(&context, address)).collect())
+        .supervisor(site, move || gate.ingesters().iter().map(|address| ingester(&for_child, address)).collect())
         .routes(http::ingest::routes(handler.clone()))
 }
 

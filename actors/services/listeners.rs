@@ -29,9 +29,9 @@ pub fn service(
         let places = connection_slots(site.config.node.limits.connections_max);
         HttpArguments { listening, service: http, places, closing }
     });
-    let context = site.clone();
+    let for_child = site.clone();
     Service::new(SUPERVISOR)
-        .supervisor(site, move || arguments.iter().flat_map(|http| listeners(&context, http)).collect())
+        .supervisor(site, move || arguments.iter().flat_map(|http| listeners(&for_child, http)).collect())
 }
 
 fn listeners(site: &Site, http: &HttpArguments) -> Vec<ChildSpec> {
