@@ -1,5 +1,7 @@
-//! Checks tokens and limits. Within the lease after a token was created or revoked, every node knows of it or refuses to judge tokens.
-//! A tenant never sends more than its rate and the burst times the nodes.
+//! Checks token and rate limit invariants.
+//!
+//! Once the token lease has passed after a token was created or revoked, every node must either know of the change or refuse to
+//! authenticate tokens. A tenant must never ingest more than its rate allows, plus one burst per node incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,20 +17,20 @@ use crate::draw::Dice;
 use crate::node::Node;
 use crate::observe::Observed;
 
-/// The tenant that is limited.
+/// The rate-limited tenant.
 const TENANT: &str = "limited";
-/// Virtual time between two requests of it, at most.
+/// Maximum virtual time between two requests of that tenant.
 const PAUSE_MS: u64 = 400;
 
-/// What operators were told of tokens and limits.
+/// The token and limit changes that the cluster has acknowledged to operators.
 #[derive(Debug, Default)]
 pub struct Told(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The tokens that were created, whether they are revoked, and since when that is so.
+    /// Each created token, with its revocation state and the time of the last change.
     made: BTreeMap<u64, (Revoked, Instant)>,
-    /// Since when the tenant is limited.
+    /// When the rate limit was acknowledged.
     limited: Option<Instant>,
 }
 
@@ -55,25 +57,25 @@ impl Told {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The command that gives a token out.
+    /// Returns the command that creates a token.
     pub(crate) fn create(token: u64) -> Command {
         let grant = Grant { roles: [Role::Read].into(), ..Grant::default() };
         Command::CreateToken { hash: hash(token), token: Token { name: name(token), grant, created: 0, expires: None } }
     }
 
-    /// The command that takes one back; none while nobody was told that it was given out.
+    /// Returns the command that revokes a token, or `None` if its creation has not been acknowledged.
     pub(crate) fn revoke(&self, token: u64) -> Option<Command> {
         *self.known().made.get_mut(&token)? = (Revoked::Maybe, Instant::now());
         Some(Command::RevokeToken { name: name(token) })
     }
 
-    /// The command that limits the tenant.
+    /// Returns the command that sets the tenant's rate limit.
     pub(crate) fn limit(rate: u64) -> Command {
         let limits = TenantLimits { rate_bytes: Some(rate), ..TenantLimits::default() };
         Command::SetTenant { tenant: TENANT.to_owned(), limits: Some(limits) }
     }
 
-    /// Operators were told that a command was carried out.
+    /// Records that the cluster acknowledged a command.
     pub(crate) fn done(&self, command: &Command) {
         let mut known = self.known();
         let of = |name: &str| name.strip_prefix("token-").and_then(|token| token.parse().ok()).unwrap_or_default();
@@ -86,7 +88,7 @@ impl Told {
         }
     }
 
-    /// Once everything is well: what a node thinks of a token that operators know better.
+    /// Returns a violation if any node's token state contradicts an acknowledged change. Only valid after convergence.
     pub(crate) fn wrong(&self, nodes: &[Arc<Node>]) -> Option<String> {
         let known = self.known();
         nodes.iter().filter_map(|node| Some((node.id, node.up()?))).find_map(|(id, up)| {
@@ -98,7 +100,7 @@ impl Told {
         })
     }
 
-    /// At any time, also during faults: a node that judges a token wrongly although the lease has passed since it changed.
+    /// Returns a violation if a node authenticates a token incorrectly after the lease has passed. Valid at any time, even during faults.
     fn wrong_past_lease(&self, nodes: &[Arc<Node>], observed: &Observed) -> Option<String> {
         let known = self.known();
         let settled = || known.made.iter().filter(|(_, (_, since))| since.elapsed() >= TOKEN_LEASE);
@@ -119,16 +121,16 @@ impl Told {
 
 fn contradiction(node: NodeId, token: u64, revoked: Revoked, judged: &Result<Identity, AccessError>) -> Option<String> {
     match (revoked, judged) {
-        (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts token {token}, which was revoked")),
+        (Revoked::Yes, Ok(_)) => Some(format!("node {node} accepts revoked token {token}")),
         (Revoked::No, Err(AccessError::Unknown)) => {
-            Some(format!("node {node} does not know token {token}, which was given out"))
+            Some(format!("node {node} does not know token {token}, although its creation was acknowledged"))
         }
         (_, _) => None,
     }
 }
 
-/// Has the limited tenant send as much as it is let, through any node that can store something, for as long as it is waited for.
-/// Between its requests, checks how every node judges the tokens.
+/// Sends as much as the rate-limited tenant is allowed to, through any node that is in contact with a majority. Checks token authentication
+/// on every node between requests. Runs until cancelled.
 pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: Arc<Told>, mut dice: Dice) {
     let (mut let_in, mut lives) = (0, BTreeSet::new());
     loop {
@@ -154,13 +156,13 @@ pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: 
         let_in += bytes;
         let most = allowed(rate, since.elapsed(), lives.len());
         if let_in > most {
-            observed.violation(format_args!("limits: {let_in} bytes of a tenant were let in, {most} are allowed"));
+            observed.violation(format_args!("limits: {let_in} bytes of a tenant were admitted, but the limit is {most}"));
             return;
         }
     }
 }
 
-/// What may come of a tenant in a time, through so many lives of nodes.
+/// Returns the maximum bytes that a tenant may ingest in the given time, across the given number of node incarnations.
 fn allowed(rate: Rate, within: Duration, lives: usize) -> u64 {
     let seconds = within.as_secs() + 1;
     rate.bytes * seconds + rate.burst * lives as u64

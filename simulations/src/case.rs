@@ -1,321 +1,272 @@
-//! What one run of the world depends on, as data: seed, size, knobs, faults, and what operators do. A failing case can be
-//! written to a file, shrunk and replayed. It does not know how a fault or an operation is carried out.
+//! The input and result of a simulation run, as plain data.
 //!
-//! Times are virtual milliseconds since the start of the run.
+//! A case holds the seed, cluster size, knobs, faults and operator actions. A failing case can be saved to a file (a plan), shrunk and
+//! replayed. All times are virtual milliseconds since the start of the run.
 
 use millpond_actors::client::dialect::Dialect;
 use serde::{Deserialize, Serialize};
 
-/// One run of the world. The same case gives the same trace, byte for byte.
+/// The complete input of one run. The same case always produces a byte-identical trace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Case {
-    /// What every random stream is derived from.
+    /// The seed from which every random stream is derived.
     pub seed: u64,
-    /// How many nodes form the cluster, with one replica of each shard on three of them.
+    /// Number of initial nodes. Each shard has replicas on three of them.
     pub nodes: u64,
-    /// Which nodes may come later, and what the cluster does by itself.
     #[serde(default)]
     pub membership: Membership,
-    /// What is tuned inside the nodes.
     pub knobs: Knobs,
-    /// How long clients write and faults happen; then everything is healed.
+    /// Duration of the phase with client writes and faults. All faults are healed afterwards.
     pub busy_ms: u64,
-    /// The faults, by time.
+    /// Faults, sorted by time.
     pub faults: Vec<Timed>,
-    /// What operators ask for, by time.
+    /// Operator actions, sorted by time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<Planned>,
-    /// Whether all nodes begin with the build of the level before.
+    /// Whether all nodes start on a build that only supports the previous cluster version.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub upgrades: bool,
-    /// A bug to plant, by name; only a build with mutants knows any.
+    /// Name of a bug to inject. Requires a build with mutants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
 }
 
-/// Which nodes may come later, and what the cluster does by itself about nodes that come and go.
+/// Spare nodes and replica placement settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Membership {
-    /// Nodes beside those that form the cluster, numbered after them. They are off until an operation starts them.
+    /// Number of spare nodes, numbered after the initial nodes. They stay off until an operation starts them.
     pub spares: u64,
-    /// How long a node may be gone before its replicas are given to others.
+    /// How long a node may be unreachable before its replicas are moved to other nodes.
     pub rehome_after_ms: u64,
-    /// Whether the cluster evens out what nodes hold.
+    /// Whether the cluster rebalances replicas automatically.
     pub rebalance: bool,
-    /// Zones that the nodes are dealt out to in turn; none has one where this is zero.
+    /// Number of zones, assigned to nodes round-robin. Zero means no zones.
     pub zones: u64,
 }
 
-/// Nobody comes, and nobody is given up within a run.
+/// No spare nodes, and a rehoming delay longer than any run.
 impl Default for Membership {
     fn default() -> Self {
         Self { spares: 0, rehome_after_ms: 300_000, rebalance: false, zones: 0 }
     }
 }
 
-/// An operation and when somebody asks for it.
+/// An operation and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Planned {
-    /// When.
     pub at_ms: u64,
-    /// What.
     pub operation: Operation,
 }
 
-/// What an operator may ask for. Each is asked for again, of one node after the other, until it is done, makes no sense,
-/// or too much time has passed. Nodes are numbered from one, shards from zero.
+/// An operator action. It is retried on one node after another until it succeeds, is rejected or times out. Nodes are numbered from one,
+/// shards from zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Operation {
-    /// A spare node is switched on. It waits outside until it is added.
+    /// Starts a spare node without adding it to the cluster.
     Start {
-        /// Which node.
         node: u64,
     },
-    /// A spare node becomes one of the cluster, and is switched on if it is off.
+    /// Adds a spare node to the cluster, starting it if necessary.
     Add {
-        /// Which node.
         node: u64,
     },
-    /// A node is to be emptied.
+    /// Starts moving all replicas off a node.
     Drain {
-        /// Which node.
         node: u64,
     },
-    /// A node that was to be emptied is not.
+    /// Cancels a drain.
     Undrain {
-        /// Which node.
         node: u64,
     },
-    /// An empty node leaves for ever.
+    /// Permanently removes a node that has no replicas.
     Remove {
-        /// Which node.
         node: u64,
     },
-    /// A node that came back on an empty disk is taken as it is.
+    /// Accepts the new data directory of a node that restarted with an empty disk.
     ReplaceStore {
-        /// Which node.
         node: u64,
     },
-    /// Shards get another number of copies.
+    /// Changes the replication factor.
     SetReplication {
         /// 1, 3 or 5.
         copies: u32,
     },
-    /// A replica moves to a node that has none of its shard.
+    /// Moves a replica to a node that has no replica of that shard.
     Move {
-        /// Which shard.
         shard: u32,
-        /// From which of its nodes, and to which of the others, each counted round.
+        /// Selects the source and target nodes, modulo the number of candidates.
         pick: u64,
     },
-    /// The leader of a shard hands over.
+    /// Transfers the leadership of a shard.
     TransferLeader {
-        /// Which shard.
         shard: u32,
-        /// To which of its nodes, counted round.
+        /// Selects the target node, modulo the number of candidates.
         pick: u64,
     },
-    /// A node is stopped and started again with another build.
+    /// Restarts a node with a different build.
     Exchange {
-        /// Which node.
         node: u64,
-        /// Whether it is today's; otherwise that of the level before.
+        /// True for the current build, false for one that only supports the previous cluster version.
         newer: bool,
     },
-    /// The cluster is given the newest level.
+    /// Raises the cluster version to the newest.
     FinishUpgrade,
-    /// A token is given out.
     CreateToken {
-        /// Its number.
         token: u64,
     },
-    /// A token is taken back.
     RevokeToken {
-        /// Its number.
         token: u64,
     },
-    /// A tenant may send so much.
+    /// Sets the ingest rate limit of a tenant.
     LimitTenant {
-        /// Bytes a second.
+        /// Bytes per second.
         rate: u64,
     },
-    /// The tenant of the crowded Fluent sender may have so many streams in a shard.
+    /// Limits the streams per shard for the tenant of the high-cardinality Fluent sender.
     LimitStreams {
-        /// How many.
         streams: u64,
     },
 }
 
-/// A fault and when it happens.
+/// A fault and its start time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timed {
-    /// When.
     pub at_ms: u64,
-    /// What.
     pub fault: Fault,
 }
 
-/// What may go wrong. Nodes are numbered from one.
+/// An injected fault. Nodes are numbered from one. `down_ms` is the time until the node restarts, and `for_ms` is the fault's duration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
-    /// The machine of a node loses power and comes back: what was not synced is lost, kept, cut or torn.
+    /// A node loses power and restarts. Unsynced writes may be lost, kept, truncated or torn.
     Crash {
-        /// Which node.
         node: u64,
-        /// How long it is away.
         down_ms: u64,
     },
-    /// The process of a node dies and comes back: nothing written is lost.
+    /// A node's process is killed and restarts. No written data is lost.
     Kill {
-        /// Which node.
         node: u64,
-        /// How long it is away.
         down_ms: u64,
     },
-    /// The power of a node goes in the middle of its next disk operations: a write, a sync, a renaming.
+    /// A node loses power in the middle of an upcoming disk operation, such as a write, sync or rename.
     PowerOffAfter {
-        /// Which node.
         node: u64,
-        /// So many operations later.
+        /// Number of disk operations before the power loss.
         operations: u64,
-        /// How long it is away.
         down_ms: u64,
     },
-    /// A node is away and its power goes again while it recovers, so many disk operations after it came back.
+    /// A node loses power, restarts, and loses power again during recovery.
     CrashInRecovery {
-        /// Which node.
         node: u64,
-        /// How long it is away, each time.
+        /// Downtime after each of the two crashes.
         down_ms: u64,
-        /// Operations of the recovery that still succeed.
+        /// Number of disk operations that succeed during recovery.
         operations: u64,
     },
-    /// A node is gone for good. It waits until every shard can bear that, and is left out where none can soon.
+    /// A node is lost permanently. The fault waits until every shard can tolerate the loss, and is skipped if that takes too long.
     Lose {
-        /// Which node.
         node: u64,
-        /// It waits for nothing, though the last copy may go with it.
+        /// Apply the fault immediately, even if it destroys the last replica.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         heedless: bool,
     },
-    /// A node comes back on an empty disk under its old name, as soon as every shard can bear that. It must stay outside
-    /// and not vote, until somebody says that it is the node from now on.
+    /// A node restarts with an empty disk and the same id, as soon as every shard can tolerate that. It must not participate or vote until
+    /// an operator accepts its new data directory.
     Wipe {
-        /// Which node.
         node: u64,
     },
-    /// A copy of a node's data folder is made, the node lives on, and the copy is put back in its place: once every other node has heard
-    /// of a later life, as soon as every shard can bear that. It must set the copy aside, and is then as one that was wiped.
+    /// A node's data directory is copied, the node keeps running, and the stale copy is later restored over it. The restore waits until
+    /// every peer has recorded a later generation and every shard can tolerate the loss. The node must quarantine the stale copy, and then
+    /// behaves like a wiped node.
     PutBack {
-        /// Which node.
         node: u64,
-        /// How long the copy lies at least.
+        /// Minimum time between taking and restoring the copy.
         after_ms: u64,
     },
-    /// A node comes back without its log, as soon as every shard can bear that. It must not start, and is then given an empty disk.
+    /// A node restarts without its WAL, as soon as every shard can tolerate that. It must refuse to start, and then gets an empty disk.
     LoseLog {
-        /// Which node.
         node: u64,
     },
-    /// A node is started with another number of shards in its settings. It must not start with them.
+    /// A node restarts with a different shard count in its configuration. It must refuse to start.
     OtherShards {
-        /// Which node.
         node: u64,
     },
-    /// A second process with a copy of a node's data folder is started elsewhere, once every other node has heard of a later life than
-    /// that of the copy. It must end.
+    /// A second process starts on another host with a stale copy of a node's data directory, once every peer has recorded a later
+    /// generation than the copy's. The second process must exit.
     Clone {
-        /// Which node.
         node: u64,
     },
     /// An actor panics.
     Panic {
-        /// On which node.
         node: u64,
-        /// Its name in the tree, as in `shard-0/replica`.
+        /// The actor's name in the supervision tree, such as `shard-0/replica`.
         actor: String,
-        /// How often, one second apart: more than the restart budget takes its replica down.
+        /// Number of panics, one second apart. Exceeding the restart budget takes the replica down.
         times: u32,
     },
-    /// No frame passes in one direction.
+    /// Drops all frames in one direction between two nodes.
     Cut {
-        /// The sender.
         from: u64,
-        /// The receiver.
         to: u64,
-        /// How long.
         for_ms: u64,
     },
-    /// No frame passes between these nodes and the others, in either direction.
+    /// Drops all frames between a set of nodes and the rest, in both directions.
     Partition {
-        /// One side.
+        /// The nodes on one side of the partition.
         side: Vec<u64>,
-        /// How long.
         for_ms: u64,
     },
-    /// The two sides hear each other only through one node, which hears both.
+    /// Partitions the cluster in two, except for one node that can reach both sides.
     Bridge {
-        /// The node between.
+        /// The node that reaches both sides.
         node: u64,
-        /// How long.
         for_ms: u64,
     },
-    /// Frames are dropped, repeated and delayed more often than by the knobs.
+    /// Makes the network drop, duplicate, delay and reorder frames.
     Weather {
-        /// Of a thousand frames so many are dropped.
+        /// Frames dropped, per thousand.
         drop: u32,
-        /// Of a thousand frames so many come twice.
+        /// Frames duplicated, per thousand.
         repeat: u32,
-        /// The longest delay.
+        /// Maximum delay.
         delay_ms: u64,
-        /// How long.
         for_ms: u64,
     },
-    /// The next sync of a node's disk after so many disk operations fails.
+    /// A sync on a node's disk fails.
     SyncFails {
-        /// Which node.
         node: u64,
-        /// So many operations later.
+        /// The first sync after this many disk operations fails.
         operations: u64,
-        /// How long the node is away after it.
         down_ms: u64,
     },
-    /// The disk of a node has no room for anything new.
+    /// A node's disk has no free space.
     FullDisk {
-        /// Which node.
         node: u64,
-        /// How long.
         for_ms: u64,
     },
-    /// Every operation of a node's disk takes so many times as long.
+    /// Every disk operation of a node takes `factor` times as long.
     SlowDisk {
-        /// Which node.
         node: u64,
-        /// How many times.
         factor: u32,
-        /// How long.
         for_ms: u64,
     },
-    /// A bit of a file turns over at rest.
+    /// Flips a bit in a file on disk.
     FlipBit {
-        /// Which node.
         node: u64,
-        /// Which kind of file.
         file: FileKind,
-        /// Where, in thousandths of the file; and which file of its kind.
+        /// Position in thousandths of the file length. Also selects the file among those of its kind.
         place: u32,
     },
     /// The wall clock of a node jumps.
     ClockJump {
-        /// Which node.
         node: u64,
-        /// By so many milliseconds; negative is backwards.
+        /// Negative values move the clock backwards.
         by_ms: i64,
     },
 }
@@ -330,143 +281,141 @@ pub enum FileKind {
     Snapshot,
 }
 
-/// What is tuned inside the nodes, drawn per seed. Each has a default in `millpond::limits` and nothing may depend on
-/// that one value.
+/// Tuning parameters for nodes and clients, randomized per seed so that correctness cannot depend on the defaults in `millpond::limits`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Knobs {
-    /// Shards of the cluster.
     pub shards: u32,
-    /// Least ticks without a leader before a replica campaigns.
+    /// Minimum ticks without a leader before a replica campaigns.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Entry bytes in one append.
+    /// Maximum entry bytes in one append.
     pub append_bytes_max: u64,
-    /// Appends in flight to one follower.
+    /// Maximum appends in flight to one follower.
     pub inflight_appends_max: usize,
-    /// Entry bytes in one `Apply`.
+    /// Maximum entry bytes in one `Apply`.
     pub apply_bytes_max: u64,
-    /// Raw bytes of one part of a request.
+    /// Maximum uncompressed bytes in one part of a request.
     pub part_bytes: usize,
-    /// Bytes of sub-batches that an ingester puts into one entry.
+    /// Maximum bytes of sub-batches that an ingester puts in one entry.
     pub entry_bytes: usize,
-    /// Entries that an ingester keeps unanswered per shard.
+    /// Maximum unacknowledged entries per ingester and shard.
     pub entries_in_flight: usize,
-    /// Bytes of one group commit.
+    /// Maximum bytes in one group commit.
     pub group_bytes: usize,
-    /// A WAL segment file, in bytes.
+    /// Size of a WAL file.
     pub wal_segment_bytes: u64,
-    /// Raw bytes of a node's heads past which the fullest is sealed.
+    /// Total uncompressed size of a node's heads above which the largest is sealed.
     pub head_bytes_max: u64,
-    /// Age at which a head is sealed although small, in milliseconds.
+    /// Age at which a head is sealed regardless of its size.
     pub head_age_ms: u64,
-    /// Bulk bytes outstanding on one link.
+    /// Maximum bulk bytes in flight on one link.
     pub link_credit_bytes: usize,
-    /// Restarts of an actor within a minute before it is shown `down`.
+    /// Restarts of an actor per minute before it is marked `down`.
     pub restart_intensity: u32,
-    /// How long it then stays down, in milliseconds.
+    /// How long an actor stays `down`.
     pub down_ms: u64,
-    /// Ingesters of each node.
+    /// Ingesters per node.
     pub workers: usize,
-    /// Shortest and longest time a frame travels, in microseconds.
+    /// Minimum and maximum network latency.
     pub latency_us: (u64, u64),
-    /// Shortest and longest time a group commit takes, in microseconds.
+    /// Minimum and maximum duration of a group commit.
     pub disk_us: (u64, u64),
-    /// How far the wall clocks of nodes lie apart at most, in milliseconds.
+    /// Maximum skew of a node's wall clock.
     pub skew_ms: u64,
-    /// Clients that write at once.
+    /// Number of concurrent writers.
     pub clients: u32,
-    /// Streams that each client writes to.
+    /// Streams per writer.
     pub streams: u32,
-    /// Raw bytes of one request, about.
+    /// Approximate uncompressed size of one request.
     pub request_bytes: usize,
-    /// Milliseconds that a client rests between two requests, about.
+    /// Average pause between two requests of a client.
     pub pause_ms: u64,
-    /// What is asked in LogQL; nothing where it is left out.
+    /// Settings of the LogQL query client. `None` disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asking: Option<Asking>,
-    /// When heads at rest are sealed, and which segments are merged; as users run it where it is left out.
+    /// Idle sealing and compaction settings. `None` uses the production defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merging: Option<Merging>,
-    /// Clients that are a burden, and little memory to bear them with; none where it is left out.
+    /// Slow clients and reduced memory limits. `None` disables both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burden: Option<Burden>,
-    /// The protocols of the first writers. The others send Loki's JSON and the native form.
+    /// Protocols of the first writers. The remaining writers use Loki JSON and the native format.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dialects: Vec<Dialect>,
-    /// The senders on the stream protocols; none if it is left out.
+    /// Settings of the stream protocol senders. `None` disables them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub senders: Option<Senders>,
-    /// Of a thousand blocks that followers fetch, so many are rotten or hold other records.
+    /// Blocks fetched by followers that are corrupted or contain wrong records, per thousand.
     #[serde(default)]
     pub spoiled_blocks: u64,
 }
 
-/// The senders on the stream protocols.
+/// Settings of the stream protocol senders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Senders {
-    /// Milliseconds that each rests between two batches, about.
+    /// Average pause between two batches.
     pub pause_ms: u64,
-    /// Whether some records have a time that is far ahead or unreadable.
+    /// Whether some records have timestamps that are far in the future or unparsable.
     pub unusable_times: bool,
 }
 
-/// Clients that are a burden, and what nodes may take for all that clients want.
+/// Settings of the slow clients, and the node memory limits that they put pressure on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Burden {
-    /// Milliseconds that such a client rests between two requests, about.
+    /// Average pause between two requests.
     pub pause_ms: u64,
-    /// Bytes that a node may take for requests.
+    /// A node's memory limit for requests.
     pub requests_bytes: u64,
-    /// The same for queries.
+    /// A node's memory limit for queries.
     pub queries_bytes: u64,
 }
 
-/// When heads at rest are sealed, and which segments are merged.
+/// Idle sealing and compaction settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Merging {
-    /// How long no record may have come before a head is sealed for it, in milliseconds.
+    /// How long a head must be idle before it is sealed.
     pub rest_ms: u64,
-    /// Raw bytes that such a head has at least.
+    /// Minimum uncompressed size for sealing an idle head.
     pub rest_bytes: u64,
-    /// Raw bytes of a segment after its first merge.
+    /// Uncompressed size of a segment after its first compaction.
     pub first_bytes: u64,
-    /// Raw bytes at which a segment is left as it is.
+    /// Uncompressed size at which a segment is no longer compacted.
     pub full_bytes: u64,
-    /// Segments of a shard past which they are merged whatever else there is to do.
+    /// Segment count per shard above which compaction runs regardless of other work.
     pub segments: usize,
 }
 
-/// What clients ask in LogQL, beside their searches and counts.
+/// Settings of the client that sends random LogQL queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Asking {
-    /// Milliseconds that a client rests between two questions, about.
+    /// Average pause between two queries.
     pub pause_ms: u64,
-    /// Questions that are asked when all is quiet.
+    /// Number of queries to send after the cluster has converged.
     pub at_rest: u32,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// Promises that were broken, each in a sentence; none is what we want.
+    /// One message per violated invariant. Empty if the run passed.
     pub violations: Vec<String>,
     /// The digest of the whole trace.
     pub digest: u64,
-    /// Lines of the trace.
+    /// Number of lines in the trace.
     pub lines: u64,
     /// The last lines of the trace, oldest first; at most [`TAIL_LINES`].
     pub tail: Vec<String>,
-    /// How often each rare thing happened.
+    /// Coverage counters: how often each rare event occurred.
     pub seen: std::collections::BTreeMap<String, u64>,
-    /// Virtual milliseconds that the run took.
+    /// Duration of the run in virtual time.
     pub virtual_ms: u64,
 }
 
-/// Lines of the trace that a failure shows.
+/// Number of trailing trace lines to print for a failure.
 pub const TAIL_LINES: usize = 200;

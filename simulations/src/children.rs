@@ -1,7 +1,6 @@
-//! Runs of this binary in processes of their own, one for each case, several at once.
+//! Runs cases in parallel, each in a child process of this binary.
 //!
-//! A child is bounded in wall time and in what is kept of what it prints. Its case, its arguments and what its ending
-//! means are the command's.
+//! Each child has a wall-clock timeout, and only the end of its stderr is kept.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -17,54 +16,54 @@ use clap::Args;
 
 use crate::outcome::Outcome;
 
-/// Of what a child prints as errors, the end that is kept.
+/// How much of the end of a child's stderr to keep.
 const ERRORS_BYTES_MAX: usize = 16 << 10;
-/// A run takes seconds of wall time, in a debug build on a busy machine perhaps a minute.
+/// Default timeout. A run takes seconds, or up to about a minute in a debug build on a busy host.
 const PATIENCE_SECONDS: u64 = 300;
-/// Clock ticks per second in /proc, which Linux fixes at a hundred.
+/// Clock ticks per second in /proc. Linux fixes this at 100.
 const CLOCK_TICKS: u64 = 100;
 
-/// How children are run.
+/// Options for child processes.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ChildrenArgs {
-    /// Processes at once; as many as there are cores if not given
+    /// Number of parallel processes (default: number of CPU cores)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     jobs: Option<u16>,
-    /// Seconds of wall time after which a process hangs: it is killed, and its case has failed
+    /// Wall-clock timeout per process; after it, the process is killed and its case fails
     #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
     patience: u64,
 }
 
 impl ChildrenArgs {
-    /// Processes at once.
+    /// Returns the number of parallel processes.
     pub(crate) fn jobs(&self) -> usize {
         let cores = || thread::available_parallelism().map_or(1, usize::from);
         self.jobs.map_or_else(cores, usize::from)
     }
 
-    /// Plays a case in a process of its own; `arguments` are those of `run` or `replay`.
+    /// Runs a case in a child process. `arguments` is a `run` or `replay` command line.
     ///
     /// # Errors
-    /// The process cannot be started or waited for.
+    /// Fails if the process cannot be started or waited for.
     pub(crate) fn play(&self, arguments: &[OsString]) -> Result<Ending> {
-        let binary = std::env::current_exe().context("finding this binary")?;
+        let binary = std::env::current_exe().context("finding the path of this executable")?;
         let mut command = Command::new(binary);
         command.args(arguments).arg("--json").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().context("starting a process")?;
+        let mut child = command.spawn().context("starting a child process")?;
         let (mut stdout, stderr) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
         let (said, heard) = mpsc::channel();
         thread::spawn(move || {
             let mut text = Vec::new();
-            // What cannot be read is no report, which is judged below.
+            // A read error leaves an unparsable report, which is handled below.
             let _ = stdout.read_to_end(&mut text);
             let _ = said.send(text);
         });
         let errors = thread::spawn(move || end_of(stderr));
         let said = heard.recv_timeout(Duration::from_secs(self.patience)).ok();
         if said.is_none() {
-            child.kill().context("killing a process that hangs")?;
+            child.kill().context("killing a child process that timed out")?;
         }
-        let status = child.wait().context("waiting for a process")?;
+        let status = child.wait().context("waiting for a child process")?;
         let errors = errors.join().unwrap_or_default();
         let Some(said) = said else { return Ok(Ending::Hung { after: self.patience, errors }) };
         let last = said.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -74,9 +73,10 @@ impl ChildrenArgs {
         }
     }
 
-    /// Does the work for each item, so many at once, and hands over each result as it comes. Items are taken in their
-    /// order; once `done` breaks, none is taken any more, and those at hand are still handed over. So all items before
-    /// one that was handed over are too.
+    /// Runs `work` on the items in parallel, and passes each result to `done` as it completes.
+    ///
+    /// Items are started in order. Once `done` breaks, no more are started, but running ones are still reported. So if an item is reported,
+    /// all earlier items are too.
     pub(crate) fn each<T: Send, R: Send>(
         &self,
         items: impl Iterator<Item = T> + Send,
@@ -111,42 +111,40 @@ impl ChildrenArgs {
     }
 }
 
-/// How a child ended.
+/// How a child process exited.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Ending {
-    /// It played its case and said what came of it.
+    /// The child ran its case and printed a report.
     Played(Box<Outcome>),
-    /// It ended without saying so.
+    /// The child exited without a report.
     Died {
-        /// How.
         status: String,
-        /// The end of what it printed as errors.
+        /// The end of its stderr.
         errors: String,
     },
-    /// It did not end in time.
+    /// The child timed out and was killed.
     Hung {
-        /// The time it had, in seconds.
+        /// The timeout, in seconds.
         after: u64,
-        /// The end of what it printed as errors.
+        /// The end of its stderr.
         errors: String,
     },
 }
 
-/// What an ending means.
+/// The classification of a child's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Every promise was kept.
+    /// No invariant was violated.
     Held,
-    /// One was broken.
+    /// An invariant was violated.
     Broken,
-    /// There is no report, as the process died.
+    /// The process exited without a report.
     Died,
-    /// There is no report, as the process hung.
+    /// The process timed out.
     Hung,
 }
 
 impl Ending {
-    /// What it means.
     pub(crate) fn verdict(&self) -> Verdict {
         match self {
             Self::Played(outcome) if outcome.report.violations.is_empty() => Verdict::Held,
@@ -157,19 +155,16 @@ impl Ending {
     }
 }
 
-/// Processor time of all children that were waited for.
-///
-/// # Errors
-/// /proc cannot be read.
+/// Returns the total CPU time of all child processes that have been waited for.
 pub(crate) fn processor_time() -> Result<Duration> {
     let stat = std::fs::read_to_string("/proc/self/stat").context("reading /proc/self/stat")?;
-    // The command's name stands in brackets and may hold anything; the fields begin after the last one.
+    // The command name is in parentheses and can contain any character, so parse from the last `)`.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
     Ok(Duration::from_millis((ticks(13) + ticks(14)) * 1_000 / CLOCK_TICKS))
 }
 
-/// The end of what comes, read to its end so that nobody who writes it ever waits.
+/// Returns the end of the input. Reads until EOF so that the writer never blocks.
 fn end_of(mut from: impl Read) -> String {
     let (mut kept, mut part) = (Vec::new(), vec![0; ERRORS_BYTES_MAX]);
     while let Ok(read @ 1..) = from.read(&mut part) {
@@ -188,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn each_item_is_worked_on_once() {
+    fn each_item_is_processed_once() {
         let mut done = Vec::new();
         children(4).each(
             0..100_u64,
@@ -203,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn all_items_before_the_one_that_stopped_it_are_handed_over() {
+    fn all_items_before_the_stopping_item_are_reported() {
         let mut done = Vec::new();
         children(4).each(
             0..u64::MAX,
@@ -218,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_text_the_end_is_kept() {
+    fn only_the_end_of_long_output_is_kept() {
         let text: String = (0..10_000).map(|number| format!("{number}\n")).collect();
         let kept = end_of(text.as_bytes());
         assert!(kept.len() == ERRORS_BYTES_MAX && kept.ends_with("9998\n9999\n"));

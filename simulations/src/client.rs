@@ -1,5 +1,4 @@
-//! One request to one simulated node, through the routes that its HTTP listener would serve. What becomes of it when the
-//! node dies is what becomes of a connection.
+//! Sends HTTP requests to a simulated node by calling its routes directly. If the node dies, the request fails as if the connection broke.
 
 use std::time::Duration;
 
@@ -13,20 +12,18 @@ use millpond_actors::listeners::http::guard::Whence;
 
 use crate::node::Node;
 
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 pub const PATIENCE: Duration = Duration::from_secs(15);
 
-/// An answer: its status, the shard's end where it says one, and its body.
+/// An HTTP response.
 pub struct Answer {
-    /// The status.
     pub status: StatusCode,
-    /// `x-millpond-end-offset`.
+    /// The shard's end offset, from the `x-millpond-end-offset` header.
     pub end: Option<u64>,
-    /// The whole body.
     pub body: Bytes,
 }
 
-/// Sends a request; nothing comes back where the node is down, dies meanwhile or takes too long.
+/// Sends a request. Returns `None` if the node is down, dies during the request, or times out.
 pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str)], body: Bytes) -> Option<Answer> {
     let up = node.up()?;
     let mut request = Request::builder().method(method).uri(uri);
@@ -49,12 +46,12 @@ pub async fn call(node: &Node, method: Method, uri: &str, headers: &[(&str, &str
     }
 }
 
-/// The same without a body.
+/// Sends a GET request. See [`call`].
 pub async fn get(node: &Node, uri: &str) -> Option<Answer> {
     call(node, Method::GET, uri, &[], Bytes::new()).await
 }
 
-/// A query parameter's value as it stands in a URI.
+/// Percent-encodes a query parameter value.
 pub fn escape(value: &str) -> String {
     let mut escaped = String::new();
     for byte in value.bytes() {

@@ -1,7 +1,6 @@
-//! What copies hold: a snapshot that was copied, against what it says of its files; and the copy of a whole data folder, against what
-//! the cluster knows of it since.
+//! Disk inspection: verifies the files of a transferred snapshot, and detects when a copy of a data directory has become stale.
 //!
-//! It looks at copies of the disks, so that the run goes on as if nobody had looked.
+//! It works on clones of the disks, so inspection does not affect the run.
 
 use std::sync::Arc;
 
@@ -16,23 +15,23 @@ use millpond_actors::metadata::StoredAges;
 use crate::membership;
 use crate::node::Node;
 
-/// What is wrong with the files of a group that its newest snapshot names.
+/// Verifies the files listed in a group's newest snapshot, and returns the first problem.
 pub fn unlike_its_snapshot(disk: &LossyDisk, shard: &str) -> Option<String> {
     let shard = shard.strip_prefix("shard-").and_then(|number| number.parse().ok()).map_or(ShardId::METADATA, ShardId);
     let disk = disk.copied(&segment::folder(shard));
     let files = match repair::files(&disk, shard) {
         Ok(files) => files,
-        Err(error) => return Some(format!("its snapshots cannot be read: {error}")),
+        Err(error) => return Some(format!("cannot read snapshots: {error}")),
     };
     files.segments.iter().find_map(|meta| match repair::assess(&disk, shard, (meta.from, meta.to)) {
         Ok(Assessment::Whole(_)) => None,
-        Ok(Assessment::Unnamed | Assessment::Other(_)) => Some(format!("{} is another file", meta.name())),
+        Ok(Assessment::Unnamed | Assessment::Other(_)) => Some(format!("{} does not match the snapshot", meta.name())),
         Ok(Assessment::Damaged(_, damage)) => Some(format!("{}: {}", damage.file, damage.why)),
-        Err(error) => Some(format!("{} cannot be read: {error}", meta.name())),
+        Err(error) => Some(format!("cannot read {}: {error}", meta.name())),
     })
 }
 
-/// Whether each other node of the cluster would know, also after a crash, that a life which begins from this copy is an older one.
+/// Returns true if every other member has durably recorded a later generation of `node` than the one in `copy`.
 pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
     let (Some(store), Some(copied)) = (node.store(), ages_on(copy)) else { return false };
     let cluster = membership::latest(nodes);
@@ -43,7 +42,7 @@ pub fn is_outdated(copy: &LossyDisk, node: &Node, nodes: &[Arc<Node>]) -> bool {
     })
 }
 
-/// The ages that a node would know if it crashed now.
+/// Returns the generations that a node would recover if it crashed now.
 fn ages_on(disk: &LossyDisk) -> Option<Ages> {
     let mut registry = Registry::open(&(Arc::new(disk.image(0, "meta.redb")) as _)).ok()?;
     StoredAges::read(&mut registry).ok().map(|stored| stored.ages)

@@ -1,8 +1,7 @@
-//! A case from a seed: knobs, the plan of faults, and what operators do. It does not know what the world makes of them.
+//! Generates a case from a seed: knobs, faults and operator actions.
 //!
-//! Every use of randomness has a stream of its own, derived from the seed by name, so that one more draw in one of them
-//! moves nothing in the others. A seed gives the same case on every machine for as long as this room stays as it is; a
-//! case that must outlive that is kept as a file.
+//! Each use of randomness has its own stream, derived from the seed and a name, so adding a random choice to one stream does not affect the
+//! others. A seed produces the same case on every host, but only while this module is unchanged. Save a case to a file to keep it longer.
 
 mod access;
 mod damage;
@@ -19,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::case::Case;
 
-/// The case of a seed, for a cluster of so many nodes.
+/// Generates the case for a seed and cluster size.
 pub fn draw(seed: u64, nodes: u64) -> Case {
     let mut knobs = knobs::draw(&mut Dice::new(seed, "knobs"));
     knobs.asking = Some(knobs::asking(&mut Dice::new(seed, "asking")));
@@ -41,12 +40,12 @@ pub fn draw(seed: u64, nodes: u64) -> Case {
     Case { seed, nodes, membership, knobs, busy_ms, faults, operations, upgrades, mutant: None }
 }
 
-/// The stream of a seed that has this name.
+/// Returns the seed's random stream with the given name.
 pub fn stream(seed: u64, name: &str) -> Draws {
     Draws::new(xxh3_64_with_seed(name.as_bytes(), seed))
 }
 
-/// A stream, and how numbers are drawn from it. Integers alone, so that every machine draws the same.
+/// A random generator with sampling helpers. It uses only integer arithmetic, so results are identical on every host.
 pub(crate) struct Dice(Draws);
 
 impl Dice {
@@ -54,35 +53,35 @@ impl Dice {
         Self(stream(seed, name))
     }
 
-    /// Below `bound`, which is not zero.
+    /// Returns a value in `0..bound`. `bound` must not be zero.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0.below(bound)
     }
 
-    /// Two streams that go on from here by themselves.
+    /// Splits this generator into two independent ones.
     pub(crate) fn split(mut self) -> (Self, Self) {
         let mut part = || Self(Draws::new(self.0.draw()));
         (part(), part())
     }
 
-    /// The seed of one more stream.
+    /// Returns 64 random bits, for example to seed another generator.
     pub(crate) fn draw(&mut self) -> u64 {
         self.0.draw()
     }
 
-    /// From `least` to `most`, both possible.
+    /// Returns a uniformly distributed value in `least..=most`.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         least + self.below(most - least + 1)
     }
 
-    /// From `least` to `most`, both possible; each doubling is as likely as the next.
+    /// Returns a log-uniformly distributed value in `least..=most`.
     pub(crate) fn scaled(&mut self, least: u64, most: u64) -> u64 {
         let doublings = (most / least.max(1)).checked_ilog2().unwrap_or(0);
         let from = least.max(1) << self.below(u64::from(doublings) + 1);
         self.between(if from == 1 { least } else { from }, from.saturating_mul(2).min(most))
     }
 
-    /// As `scaled`; but often an end of the range, where bounds are met, or what users run.
+    /// Like `scaled`, but often returns one of the bounds or the production default `usual`.
     pub(crate) fn edgy(&mut self, least: u64, most: u64, usual: u64) -> u64 {
         match self.below(8) {
             0 => least,
@@ -96,17 +95,16 @@ impl Dice {
         self.below(times) == 0
     }
 
-    /// One of several, of which there is at least one.
+    /// Returns a random element of a non-empty slice.
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         let at = self.below(from.len() as u64);
-        &from[usize::try_from(at).expect("an index of a slice")]
+        &from[usize::try_from(at).expect("index is below the slice length")]
     }
 
-    /// All of several, in any order.
     pub(crate) fn shuffled<T>(&mut self, mut items: Vec<T>) -> Vec<T> {
         for last in (1..items.len()).rev() {
             let other = self.below(last as u64 + 1);
-            items.swap(last, usize::try_from(other).expect("an index of a slice"));
+            items.swap(last, usize::try_from(other).expect("index is below the slice length"));
         }
         items
     }

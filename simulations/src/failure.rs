@@ -1,4 +1,4 @@
-//! A failure as it is shown: everything that is needed to see it again. It does not know which command found it.
+//! Formats and saves failed cases, with everything needed to reproduce them.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -10,7 +10,7 @@ use millpond_simulations::case::Case;
 
 use crate::children::Ending;
 
-/// The failure in full.
+/// Formats a full failure report. `again` is the command that reproduces the failure.
 pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
     let mut text = String::new();
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(", mutant {name}"));
@@ -32,48 +32,45 @@ pub(crate) fn describe(case: &Case, ending: &Ending, again: &str) -> String {
             let _ = writeln!(text, "digest     {:016x}", report.digest);
         }
         Ending::Died { status, errors } => {
-            let _ = writeln!(text, "violation  the process ended without a report: {status}");
+            let _ = writeln!(text, "violation  the process exited without a report: {status}");
             indent(&mut text, errors.lines());
         }
         Ending::Hung { after, errors } => {
-            let _ = writeln!(text, "violation  the process had no report after {after} s and was killed");
+            let _ = writeln!(text, "violation  the process timed out after {after} s and was killed");
             indent(&mut text, errors.lines());
         }
     }
-    let _ = writeln!(text, "again      {again}");
+    let _ = writeln!(text, "reproduce  {again}");
     text
 }
 
-/// What an ending says first of what is wrong.
+/// Returns the first violation, or why there is no report.
 pub(crate) fn first_violation(ending: &Ending) -> String {
     match ending {
         Ending::Played(outcome) => outcome.report.violations.first().cloned().unwrap_or_default(),
-        Ending::Died { status, .. } => format!("the process ended without a report: {status}"),
-        Ending::Hung { after, .. } => format!("the process had no report after {after} s and was killed"),
+        Ending::Died { status, .. } => format!("the process exited without a report: {status}"),
+        Ending::Hung { after, .. } => format!("the process timed out after {after} s and was killed"),
     }
 }
 
-/// The command that runs a seed again.
+/// Returns the command that reruns a seed.
 pub(crate) fn run_again(case: &Case) -> String {
     let mutant = case.mutant.as_ref().map_or_else(String::new, |name| format!(" --mutant {name}"));
     format!("{} run --seed {} --nodes {}{mutant}", cargo_run(), case.seed, case.nodes)
 }
 
-/// The command that plays a plan again.
+/// Returns the command that replays a plan.
 pub(crate) fn replay_again(path: &Path) -> String {
     format!("{} replay {}", cargo_run(), path.display())
 }
 
-/// The cargo command for a build like this one.
+/// Returns the `cargo run` command for the current build profile.
 pub(crate) fn cargo_run() -> String {
     let release = if cfg!(debug_assertions) { "" } else { " --release" };
     format!("cargo run{release} -p millpond-simulations --")
 }
 
-/// Writes a case where `replay` finds it, and says where that is: named after its seed, and its nodes if not three.
-///
-/// # Errors
-/// The file cannot be written.
+/// Saves a case for `replay` and returns its path. The file name contains the seed, and the node count unless it is three.
 pub(crate) fn keep(folder: &Path, prefix: &str, case: &Case) -> Result<PathBuf> {
     let nodes = if case.nodes == 3 { String::new() } else { format!("-nodes-{}", case.nodes) };
     let path = folder.join(format!("{prefix}seed-{}{nodes}.json", case.seed));
@@ -81,14 +78,11 @@ pub(crate) fn keep(folder: &Path, prefix: &str, case: &Case) -> Result<PathBuf> 
     Ok(path)
 }
 
-/// Writes a case to a file, and makes its folder.
-///
-/// # Errors
-/// The file cannot be written.
+/// Writes a case to a file, creating the parent directory.
 pub(crate) fn write(path: &Path, case: &Case) -> Result<()> {
     let text = serde_json::to_string_pretty(case).expect("a case is plain data") + "\n";
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    folder.map_or(Ok(()), fs::create_dir_all).with_context(|| format!("making the folder of {}", path.display()))?;
+    folder.map_or(Ok(()), fs::create_dir_all).with_context(|| format!("creating the parent directory of {}", path.display()))?;
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 
@@ -102,7 +96,7 @@ fn indent<'a>(text: &mut String, lines: impl Iterator<Item = &'a str>) {
     }
 }
 
-/// The commit this was built from: as the build says, else as the working copy says.
+/// Returns the commit recorded at build time, falling back to `git describe`.
 fn commit() -> String {
     if let Some(built) = option_env!("MILLPOND_COMMIT") {
         return built.to_owned();

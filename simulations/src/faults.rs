@@ -1,4 +1,4 @@
-//! Carries out the faults of a plan, each at its time, and takes back what ends by itself.
+//! Injects the faults of a case at their scheduled times, and reverts the temporary ones.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,25 +14,23 @@ use crate::network::{Network, Weather};
 use crate::node::{Ending, Fate, Node};
 use crate::observe::Observed;
 
-/// Actors whose panics may end the node: the log's at once, the others' when their budgets are spent.
+/// Actors whose panics may stop the node: the WAL writer immediately, the others when their restart budget is exhausted.
 const VITAL: [&str; 7] = ["log-writer", "node", "links", "shards", "metadata", "ingest", "query"];
-/// Between two panics of one actor.
+/// Interval between repeated panics of one actor.
 const PANICS_APART: Duration = Duration::from_secs(1);
-/// How long a loss waits until it can be borne, and how often it looks.
+/// How long a destructive fault waits until the cluster can tolerate it, and the polling interval.
 const LOSS_PATIENCE: Duration = Duration::from_secs(8);
 const LOSS_LOOK: Duration = Duration::from_millis(100);
 
-/// What faults are done to.
+/// Injects faults into the nodes and the network.
 pub struct Victims {
-    /// The nodes, the first of them node 1.
+    /// All nodes, starting with node 1.
     pub nodes: Vec<Arc<Node>>,
-    /// What connects them.
     pub network: Network,
-    /// How frames fare without a fault.
+    /// Network conditions when no fault is active.
     pub weather: Weather,
-    /// Where faults are told.
     pub observed: Arc<Observed>,
-    /// Second processes of nodes.
+    /// Duplicate processes started by `Fault::Clone`.
     pub twins: Mutex<Vec<Arc<Node>>>,
 }
 
@@ -40,7 +38,7 @@ fn millis(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Plays the plan to its end.
+/// Injects all faults of a case, each at its scheduled time.
 pub async fn play(victims: Arc<Victims>, case: &Case) {
     let start = Instant::now();
     let end = start + millis(case.busy_ms);
@@ -52,7 +50,7 @@ pub async fn play(victims: Arc<Victims>, case: &Case) {
     }
 }
 
-/// How long a fault lasts, about; nothing where it is over at once or lasts for ever.
+/// Returns a fault's approximate duration, or zero if it is instantaneous or permanent.
 fn lasts_ms(fault: &Fault) -> u64 {
     match fault {
         Fault::Crash { down_ms, .. }
@@ -83,12 +81,12 @@ impl Victims {
         self.nodes.iter().find(|node| node.id == NodeId(id))
     }
 
-    /// Second processes of nodes.
+    /// Returns the duplicate processes started by `Fault::Clone`.
     pub fn twins(&self) -> Vec<Arc<Node>> {
         self.twins.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Strikes; what has to wait waits until `end` at most.
+    /// Injects a fault. A fault with a precondition waits until `end` at the latest.
     fn strike(self: &Arc<Self>, fault: Fault, end: Instant) {
         match fault {
             Fault::Crash { node, down_ms } => self.on(node, |node| node.end(Ending::PowerLost, millis(down_ms))),
@@ -147,14 +145,14 @@ impl Victims {
         }
     }
 
-    /// What takes all that a node holds waits until every group can bear that.
+    /// Injects a fault that destroys a node's data, once every Raft group can tolerate the loss.
     fn once_bearable(self: &Arc<Self>, node: u64, end: Instant, strike: impl Fn(&Node) + Send + 'static) {
         let Some(node) = self.node(node).map(Arc::clone) else { return };
         self.once(node, end, |_| true, move |_, node| strike(node));
     }
 
-    /// Copies the data folder of a node that then lives on, and does something with the copy once it is an old one for every other
-    /// node, and every group can bear to lose what the node holds.
+    /// Copies a node's data directory and restarts the node. Calls `strike` with the copy once every peer would recognize it as stale and
+    /// every Raft group can tolerate losing the node's data.
     fn with_copy(
         self: &Arc<Self>,
         node: u64,
@@ -177,14 +175,14 @@ impl Victims {
         });
     }
 
-    /// A second process of a node comes, with this disk.
+    /// Starts a duplicate process of a node on the given disk.
     fn start_twin(self: &Arc<Self>, node: &Arc<Node>, copy: LossyDisk) {
         let twin = node.twin(copy);
         self.twins.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&twin));
         tokio::spawn(twin.run());
     }
 
-    /// Strikes once a node may be lost and something else holds, if that comes soon.
+    /// Calls `strike` once the node's loss is tolerable and `is_due` returns true. Skips the fault if that takes too long.
     fn once(
         self: &Arc<Self>,
         node: Arc<Node>,
@@ -205,7 +203,7 @@ impl Victims {
                 }
                 sleep(LOSS_LOOK).await;
             }
-            victims.observed.trace.line(format_args!("n{} is not lost: something could be lost with it", node.id));
+            victims.observed.trace.line(format_args!("skipped destroying n{}: it could cause data loss", node.id));
             victims.observed.saw("loss skipped");
         });
     }
@@ -220,7 +218,7 @@ impl Victims {
                 for _ in 0..times {
                     if let Some(up) = node.up() {
                         let crashed = up.site.tree.crash(&actor);
-                        observed.trace.line(format_args!("n{} {actor} told to panic: {}", node.id, crashed.is_ok()));
+                        observed.trace.line(format_args!("n{} injected a panic into {actor}: {}", node.id, crashed.is_ok()));
                     }
                     sleep(PANICS_APART).await;
                 }
@@ -250,7 +248,7 @@ impl Victims {
     fn flip(&self, node: u64, file: FileKind, place: u32) {
         self.on(node, |node| {
             if !node.is_damaged() && !membership::can_bear(&self.nodes, node) {
-                self.observed.trace.line("no bit is turned: something could be lost with it");
+                self.observed.trace.line("skipped a bit flip: it could cause data loss");
                 self.observed.saw("damage skipped");
                 return;
             }
@@ -260,7 +258,7 @@ impl Victims {
                 FileKind::Snapshot => "snapshot-",
             });
             let Some(path) = paths.get(place as usize % paths.len().max(1)) else {
-                self.observed.trace.line("no such file to turn a bit of");
+                self.observed.trace.line("skipped a bit flip: no matching file");
                 return;
             };
             let length = disk.file_bytes(path).unwrap_or(0);
@@ -268,7 +266,7 @@ impl Victims {
             self.observed.allow_damage();
             node.expect_damage();
             let flipped = disk.flip_bit(path, offset, (place % 8) as u8);
-            self.observed.trace.line(format_args!("n{} {path} bit of byte {offset} turned: {flipped}", node.id));
+            self.observed.trace.line(format_args!("n{} flipped a bit of byte {offset} in {path}: {flipped}", node.id));
         });
     }
 }

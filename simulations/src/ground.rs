@@ -1,5 +1,5 @@
-//! What a simulated node stands on instead of a machine: a clock that is skewed and jumps, random bits from a seed,
-//! threads that are virtual time, and an end that ends one life instead of the process.
+//! The simulated environment of a node: a skewed clock that can jump, seeded randomness, threads that run in virtual time, and a process
+//! exit that only stops the current incarnation.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep};
 use crate::node::Life;
 use crate::observe::Observed;
 
-/// The wall clock of every node reads this when a run begins: 2026-01-01, in nanoseconds since the Unix epoch.
+/// The true time at the start of a run: 2026-01-01, in nanoseconds since the Unix epoch.
 pub const EPOCH: i64 = 1_767_225_600 * 1_000_000_000;
 
-/// The wall clock of one node, over its lives.
+/// A node's wall clock. It persists across restarts.
 #[derive(Debug)]
 pub struct SimClock {
     start: Instant,
@@ -26,12 +26,11 @@ pub struct SimClock {
 }
 
 impl SimClock {
-    /// A clock that is `ahead` nanoseconds ahead of the true time.
+    /// Creates a clock that is `ahead` nanoseconds ahead of the true time.
     pub fn new(start: Instant, ahead: i64) -> Self {
         Self { start, ahead: AtomicI64::new(ahead) }
     }
 
-    /// Moves it.
     pub fn jump(&self, by_ns: i64) {
         self.ahead.fetch_add(by_ns, Ordering::Relaxed);
     }
@@ -44,12 +43,11 @@ impl Clock for SimClock {
     }
 }
 
-/// Random bits of one node, over its lives.
+/// A node's seeded random generator. It persists across restarts.
 #[derive(Debug)]
 pub struct SimRandom(Mutex<Draws>);
 
 impl SimRandom {
-    /// Bits that depend on the seed alone.
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(Draws::new(seed)))
     }
@@ -61,23 +59,22 @@ impl Random for SimRandom {
     }
 }
 
-/// How long a node's disk and threads take, over its lives.
+/// The latency model for a node's blocking work, including disk I/O. It persists across restarts.
 #[derive(Debug)]
 pub struct Pace {
     draws: Mutex<Draws>,
-    /// Shortest and longest time of one piece of work, in microseconds.
+    /// Minimum and maximum duration of one job, in microseconds.
     work_us: (u64, u64),
-    /// How many times as long everything takes.
+    /// Slowdown multiplier.
     factor: AtomicU64,
 }
 
 impl Pace {
-    /// A pace of its own random stream.
     pub fn new(seed: u64, work_us: (u64, u64)) -> Self {
         Self { draws: Mutex::new(Draws::new(seed)), work_us, factor: AtomicU64::new(1) }
     }
 
-    /// From now on everything takes so many times as long.
+    /// Sets the slowdown multiplier.
     pub fn slow(&self, factor: u64) {
         self.factor.store(factor.max(1), Ordering::Relaxed);
     }
@@ -89,18 +86,16 @@ impl Pace {
     }
 }
 
-/// The threads of one life: work waits for its virtual time, then runs at once.
+/// The thread pools of one incarnation. A job sleeps for a random virtual duration and then runs instantly.
 #[derive(Debug)]
 pub struct SimThreads {
-    /// Whose.
     pub life: Arc<Life>,
-    /// How long work takes.
     pub pace: Arc<Pace>,
-    /// What it is done on; its power may go in the middle.
+    /// The node's disk, which may lose power during a job.
     pub disk: LossyDisk,
-    /// Pieces of work at once.
+    /// The reported number of worker threads.
     pub workers: usize,
-    /// For panics of the log thread.
+    /// Stops the node if the WAL thread panics.
     pub halt: Arc<SimHalt>,
 }
 
@@ -117,7 +112,7 @@ impl Blocking for SimThreads {
             if disk.is_powered_off() {
                 life.end(crate::node::Ending::PowerLost);
             } else if done.is_err() && lane == Lane::Log {
-                halt.halt(End::Log, "the log thread panicked");
+                halt.halt(End::Log, "the WAL thread panicked");
             }
         });
     }
@@ -127,13 +122,11 @@ impl Blocking for SimThreads {
     }
 }
 
-/// The end of one life.
+/// Simulates process exit by ending one incarnation.
 pub struct SimHalt {
-    /// Whose.
     pub life: Arc<Life>,
-    /// What it is done on: without power the end is the machine's.
+    /// If the disk has lost power, the exit counts as a power loss.
     pub disk: LossyDisk,
-    /// Where it is told.
     pub observed: Arc<Observed>,
 }
 
@@ -148,7 +141,7 @@ impl Halt for SimHalt {
         if !self.life.is_alive() {
             return;
         }
-        self.observed.trace.line(format_args!("n{} ends itself, {end:?}: {why}", self.life.node));
+        self.observed.trace.line(format_args!("n{} halted, {end:?}: {why}", self.life.node));
         let ending = if self.disk.is_powered_off() {
             crate::node::Ending::PowerLost
         } else {

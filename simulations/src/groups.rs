@@ -1,26 +1,26 @@
-//! Who belongs to each group, and what moves: what replicas and nodes tell of it, held against itself. Members are
-//! agreed upon like everything in a log, so that all replicas have the same at the same index; a replica id belongs to
-//! one data folder for ever; a move ends only once its group has left every joint configuration, and no replica leaves
-//! its node while it votes; a node outside the cluster runs nothing.
+//! Checks Raft group membership and replica moves against the events that nodes report.
 //!
-//! It is handed what was told, in the order in which it happened, and answers with what is wrong. It does not know who
-//! tells, nor what time it is beyond what it is given.
+//! - All replicas of a group have the same configuration at the same log index.
+//! - A replica id belongs to one data directory forever.
+//! - A move completes only after its group has left the joint configuration.
+//! - A replica is never removed from its node while it is a voter.
+//! - A node that is not a cluster member runs no replicas.
+//!
+//! The caller passes in events in order, with the current time where needed, and gets back any violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The members of a group, as a replica tells of them: ids of replicas.
+/// A Raft configuration as reported by a replica, as sets of replica ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Configuration {
-    /// Who votes.
     pub voters: BTreeSet<u64>,
-    /// The voters that a joint group comes from.
+    /// The old voters of a joint configuration.
     pub outgoing: BTreeSet<u64>,
-    /// Who only follows.
     pub learners: BTreeSet<u64>,
 }
 
-/// What a move is for, as it is told.
+/// Returns true if a reported move reason means rehoming.
 fn is_rehoming(why: &str) -> bool {
     why == "rehome" || why == "given-up"
 }
@@ -32,63 +32,64 @@ struct Move {
     over: bool,
 }
 
-/// All groups of a run.
+/// The membership and move history of all Raft groups in a run.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// By group, and by the entry that made them so.
+    /// Configurations by group and by the index of the entry that set them.
     configurations: BTreeMap<String, BTreeMap<u64, Configuration>>,
-    /// The data folder of each replica that ever started, by group and id.
+    /// The data directory of every replica that has started, by group and replica id.
     homes: BTreeMap<(String, u64), u128>,
-    /// The data folder of each node now.
+    /// The current data directory of each node.
     stores: BTreeMap<u64, u128>,
-    /// Nodes outside the cluster, and since when.
+    /// Nodes that are not cluster members, and since when.
     outside: BTreeMap<u64, Duration>,
     moves: BTreeMap<u64, Move>,
-    /// From when to when something else went wrong.
+    /// Start and end time of each injected fault.
     faults: Vec<(Duration, Duration)>,
     draining: BTreeSet<u64>,
     known: BTreeSet<(u64, &'static str)>,
 }
 
 impl Groups {
-    /// A node starts with this data folder.
+    /// Records the data directory that a node started with.
     pub fn starts(&mut self, node: u64, store: u128) {
         self.stores.insert(node, store);
     }
 
-    /// A node does not belong to the cluster from now on, until somebody asks for it.
+    /// Records that a node is not a member, until [`Groups::taken_in`] is called.
     pub fn outside(&mut self, node: u64, now: Duration) {
         self.outside.insert(node, now);
     }
 
-    /// Somebody asks for a node.
+    /// Records that an operator asked to add a node.
     pub fn taken_in(&mut self, node: u64) {
         self.outside.remove(&node);
     }
 
-    /// What is wrong where a node takes part in a group. A life that ends does no more in the moment in which it ends.
+    /// Returns a violation if the node participates in a group without being a member. Events at the instant of leaving are ignored,
+    /// because they come from the incarnation that is stopping.
     pub fn takes_part(&self, node: u64, shard: &str, now: Duration) -> Option<String> {
         let outside = self.outside.get(&node).is_some_and(|since| *since < now);
         outside
-            .then(|| format!("outside: node {node} takes part in {shard}, though it was never taken into the cluster"))
+            .then(|| format!("outside: node {node} participates in {shard}, but was never added to the cluster"))
     }
 
-    /// A replica starts on a node. What is wrong with that.
+    /// Records that a replica started. Returns a violation if its id was used in another data directory.
     pub fn replica(&mut self, node: u64, shard: &str, id: u64) -> Option<String> {
         let store = *self.stores.get(&node)?;
         let first = *self.homes.entry((shard.to_owned(), id)).or_insert(store);
         let other = first != store;
-        other.then(|| format!("identity: replica {id} of {shard} was started in two data folders, now on node {node}"))
+        other.then(|| format!("identity: replica {id} of {shard} was started in two data directories, the second on node {node}"))
     }
 
-    /// The members of a group as of an entry, as one replica tells of them; what is wrong with them, and whether they
-    /// made a learner a voter, for the first time that anybody tells.
+    /// Records the configuration that a replica reports at a log index. Returns any violation, and whether this is the first report of a
+    /// learner's promotion.
     pub fn members(&mut self, shard: &str, index: u64, members: Configuration, node: &str) -> (Option<String>, bool) {
         let group = self.configurations.entry(shard.to_owned()).or_default();
         if let Some(known) = group.get(&index) {
             let other = *known != members;
             let wrong = || {
-                format!("members: as of entry {index} of {shard} there are {known:?}, and on node {node} {members:?}")
+                format!("members: the configuration of {shard} at entry {index} is {known:?}, but node {node} reports {members:?}")
             };
             return (other.then(wrong), false);
         }
@@ -98,8 +99,8 @@ impl Groups {
         (None, promoted)
     }
 
-    /// The members of a group that a replica begins with, as of an index: some entry before made them so, or the group
-    /// began with them. One that learns them from the log begins with none.
+    /// Checks the configuration that a replica starts with against the last known one at or before `index`. An empty configuration is
+    /// valid: the replica learns it from the Raft log.
     pub fn begins(&mut self, shard: &str, index: u64, members: &Configuration, node: &str) -> Option<String> {
         if *members == Configuration::default() {
             return None;
@@ -111,41 +112,41 @@ impl Groups {
         let (at, known) = group.range(..=index).next_back()?;
         (known != members).then(|| {
             format!(
-                "members: a replica of {shard} on node {node} begins at {index} with {members:?}, but entry {at} made \
-                 them {known:?}"
+                "members: a replica of {shard} on node {node} starts at {index} with {members:?}, but entry {at} set the \
+                 configuration to {known:?}"
             )
         })
     }
 
-    /// Whether a group goes from one set of voters to another, as far as anybody has told.
+    /// Returns true if the group's latest reported configuration is joint.
     fn is_joint(&self, shard: &str) -> bool {
         let last = self.configurations.get(shard).and_then(|group| group.last_key_value());
         last.is_some_and(|(_, members)| !members.outgoing.is_empty())
     }
 
-    /// A replica has left its node for good. What is wrong with that.
+    /// Returns a violation if a replica that was removed from its node is still a voter.
     pub fn left(&self, shard: &str, id: u64) -> Option<String> {
         let (at, last) = self.configurations.get(shard)?.last_key_value()?;
         let votes = last.voters.contains(&id) || last.outgoing.contains(&id);
-        votes.then(|| format!("placement: replica {id} of {shard} left its node, but votes as of entry {at}: {last:?}"))
+        votes.then(|| format!("placement: replica {id} of {shard} was removed from its node, but is a voter at entry {at}: {last:?}"))
     }
 
-    /// Whether any group does.
+    /// Returns true if any group is in a joint configuration.
     pub fn any_joint(&self) -> bool {
         self.configurations.keys().any(|shard| self.is_joint(shard))
     }
 
-    /// Something goes wrong for so long.
+    /// Records the time span of an injected fault.
     pub fn fault(&mut self, from: Duration, until: Duration) {
         self.faults.push((from, until));
     }
 
-    /// A move began.
+    /// Records the start of a move.
     pub fn began(&mut self, id: u64, why: &str, now: Duration) {
         self.moves.entry(id).or_insert(Move { began: now, rehomes: is_rehoming(why), over: false });
     }
 
-    /// A move ended: what rare things that is, and what is wrong with it. Of all that tell of it the first counts.
+    /// Records the completion of a move. Returns the coverage counters to increment and any violation. Only the first report counts.
     pub fn ended(&mut self, id: u64, shard: &str, now: Duration) -> (Vec<&'static str>, Option<String>) {
         let joint = self.is_joint(shard);
         let Some(over) = self.moves.get_mut(&id).filter(|under_way| !under_way.over) else { return (Vec::new(), None) };
@@ -157,17 +158,17 @@ impl Groups {
                 rare.push("rehoming overlapped another fault");
             }
         }
-        let wrong = joint.then(|| format!("placement: move {id} of {shard} ended before its group was out of joint"));
+        let wrong = joint.then(|| format!("placement: move {id} of {shard} completed before its group left the joint configuration"));
         (rare, wrong)
     }
 
-    /// A move was given up; whether that is news.
+    /// Records the cancellation of a move. Returns true for the first report.
     pub fn cancelled(&mut self, id: u64) -> bool {
         let news = self.moves.get_mut(&id).filter(|under_way| !under_way.over);
         news.map(|under_way| under_way.over = true).is_some()
     }
 
-    /// A node belongs to the cluster in another way: what rare thing that is, the first time that anybody tells.
+    /// Records a change of a node's member state. Returns the coverage counter to increment for the first report of a removal.
     pub fn node(&mut self, node: u64, state: &str) -> Option<&'static str> {
         match state {
             "draining" => {
@@ -185,7 +186,7 @@ impl Groups {
         }
     }
 
-    /// A node takes part in its first group; whether that is news.
+    /// Records that a node participates in a group. Returns true the first time.
     pub fn joined(&mut self, node: u64) -> bool {
         self.known.insert((node, "joined"))
     }
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn members_must_be_the_same_at_the_same_entry_and_where_a_replica_begins() {
+    fn configurations_must_match_at_the_same_index_and_at_replica_start() {
         let mut groups = Groups::default();
         let learner = configuration(&[1, 2, 3], &[], &[4]);
         assert_eq!(groups.members("shard-0", 7, learner.clone(), "1"), (None, false));
@@ -210,16 +211,16 @@ mod tests {
         assert_eq!(groups.members("shard-0", 9, joint.clone(), "1"), (None, true));
         assert!(groups.members("shard-0", 9, learner.clone(), "3").0.unwrap().starts_with("members: "));
         assert_eq!(groups.begins("shard-0", 8, &learner, "4"), None);
-        assert_eq!(groups.begins("shard-0", 6, &joint, "4"), None, "nothing is known of that");
-        assert_eq!(groups.begins("shard-0", 8, &Configuration::default(), "4"), None, "it learns them");
+        assert_eq!(groups.begins("shard-0", 6, &joint, "4"), None, "no configuration is known at that index");
+        assert_eq!(groups.begins("shard-0", 8, &Configuration::default(), "4"), None, "the replica learns its configuration from the Raft log");
         assert_eq!(groups.begins("shard-0", 0, &configuration(&[1, 2, 3], &[], &[]), "1"), None);
-        assert!(groups.begins("shard-0", 0, &joint, "2").is_some(), "not what the group began with");
+        assert!(groups.begins("shard-0", 0, &joint, "2").is_some(), "differs from the group's initial configuration");
         assert!(groups.begins("shard-0", 8, &joint, "4").unwrap().contains("entry 7"));
         assert!(groups.any_joint());
     }
 
     #[test]
-    fn a_move_counts_once_and_must_not_end_in_a_joint_group() {
+    fn a_move_counts_once_and_must_not_complete_in_a_joint_configuration() {
         let mut groups = Groups::default();
         let second = Duration::from_secs;
         groups.fault(second(1), second(2));
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_votes_in_whatever_way_must_not_leave() {
+    fn a_current_or_outgoing_voter_must_not_be_removed() {
         let mut groups = Groups::default();
         groups.members("shard-0", 9, configuration(&[1, 2, 4], &[1, 2, 3], &[5]), "1");
         assert!(groups.left("shard-0", 3).is_some() && groups.left("shard-0", 4).is_some());
@@ -248,25 +249,25 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_id_belongs_to_one_data_folder() {
+    fn a_replica_id_belongs_to_one_data_directory() {
         let mut groups = Groups::default();
         groups.starts(1, 100);
         groups.starts(2, 200);
         assert_eq!(groups.replica(1, "shard-0", 5), None);
         assert_eq!(groups.replica(1, "shard-0", 5), None);
-        assert_eq!(groups.replica(2, "shard-1", 5), None, "ids are of one group");
+        assert_eq!(groups.replica(2, "shard-1", 5), None, "replica ids are per group");
         assert!(groups.replica(2, "shard-0", 5).unwrap().starts_with("identity: "));
         groups.starts(1, 101);
-        assert!(groups.replica(1, "shard-0", 5).is_some(), "the same node with another folder");
+        assert!(groups.replica(1, "shard-0", 5).is_some(), "same node, different data directory");
     }
 
     #[test]
-    fn a_node_outside_takes_part_in_nothing() {
+    fn a_non_member_must_not_participate_in_any_group() {
         let mut groups = Groups::default();
         let (then, now) = (Duration::from_secs(1), Duration::from_secs(2));
         groups.outside(4, then);
         assert!(groups.takes_part(4, "metadata", now).is_some() && groups.takes_part(3, "metadata", now).is_none());
-        assert!(groups.takes_part(4, "metadata", then).is_none(), "its last life was ending");
+        assert!(groups.takes_part(4, "metadata", then).is_none(), "the previous incarnation was still stopping");
         groups.taken_in(4);
         assert!(groups.takes_part(4, "metadata", now).is_none());
         assert_eq!((groups.joined(4), groups.joined(4)), (true, false));

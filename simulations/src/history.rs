@@ -1,26 +1,24 @@
-//! The history of a run as its clients saw it, and the direct check that the shards could have given it.
+//! Records the operations of all clients in a run, and checks that the history is linearizable.
 //!
-//! A workload records each call when it is made and when it is answered. The history numbers these moments itself, so
-//! that all calls stand in one global order of events. When all is quiet, what every replica holds is recorded as well.
-//! The final content gives each record its position, and with the positions known linearizability needs no search: a
-//! point in time must be found for each offset, the points must rise with the offsets, and each call narrows them
-//! (`line.rs`). The whole check is O(n log n) in the records sent, held and shown.
+//! The workload records the start and the response of each call, and the history numbers these events in one global order. After
+//! convergence, the final content of every replica is recorded too. That content gives each record its offset, so the check needs no
+//! search: each offset needs a linearization point, the points must increase with the offsets, and each call narrows their possible range
+//! (`line.rs`). The check is O(n log n) in the number of records sent, stored and returned.
 //!
-//! | rule | what it holds |
+//! | rule | invariant |
 //! |---|---|
-//! | replicas | The offsets of a replica's content are contiguous from 0. All replicas of a shard hold the same, unless excluded. Each shard that was named or read has at least one replica's content. |
-//! | stored | A record of a stored request is held exactly once, of a "maybe" at most once, of a refused request not at all; nothing is held that nobody sent. The bytes are those sent, and the shard is the one the request named. |
-//! | order | Records of one request and stream that are in one shard are there in the order of the request. |
-//! | linearizable | A request answered "stored" before another was sent is before it in every shard they share, whoever sent them; this also keeps one producer's order. A read holds every record answered before it began, and none sent after it was answered. Reads one after the other never go backwards. What was shown to anybody, also by a search, a local read or a tail, is in every later read. |
-//! | read | What a read shows is what the shard holds from there on, within the end that the read itself gives. What a local read of a replica shows is the same, but may be behind. |
-//! | search | A search never finds a record twice, nor one that no shard holds, and it finds each record that was answered before it began. Where the shard holds the record, the search narrows its point like a read. |
-//! | query | A log query shows no record that no shard holds, and each record that was answered before it began and that it selects, unless its limit left it out. What it shows and what it leaves out narrow their points as a search does. |
-//! | count | A count of a producer's records holds all that were answered or shown before it began and none sent after it was answered, and is not below one that was answered before it began. |
-//! | tail | A tail shows each shard's offsets contiguously from its start to where it was closed, and at each what the shard holds. Of a tail that shows some records only the same holds for those. |
+//! | replicas | A replica's offsets are contiguous from 0. All replicas of a shard have the same content, unless excluded. Every shard that was written or read has the content of at least one replica. |
+//! | stored | A record of an acknowledged request is stored exactly once, of a "maybe" request at most once, and of a rejected request never. Every stored record was sent, has the bytes that were sent, and is in the shard that the request named. |
+//! | order | Records of the same request, stream and shard are stored in request order. |
+//! | linearizable | A request acknowledged before another was sent precedes it in every shard they share, which also preserves each producer's order. A read includes every record acknowledged before it started, and none sent after it returned. Successive reads never go backwards. A record returned to any client, even by a search, local read or tail, is in every later read. |
+//! | read | A read returns the shard's content from the requested offset, within the end offset that the read reports. A local read does too, but may be stale. |
+//! | search | A search never finds a record twice or one that is not stored, and finds every record acknowledged before it started. It narrows the linearization point of a stored record like a read. |
+//! | query | A log query returns only stored records, and every matching record acknowledged before it started, up to its limit. Returned and omitted records narrow their linearization points like a search. |
+//! | count | A count of a producer's records includes all that were acknowledged or returned before it started, and none sent after it returned. It is never below a count that returned before it started. |
+//! | tail | A tail returns each shard's records contiguously, from its start offset to its final cursor. A filtered tail does the same for the matching records. |
 //!
-//! A request may be stored in pieces: each of its records has a point of its own between sending and answer. A "maybe"
-//! may take effect at any time after it was sent. The system is not known here, nor are bytes: a record is an id and a
-//! digest. There is no clock either.
+//! Requests are not atomic: each record has its own linearization point between the request and its response. A "maybe" request can take
+//! effect at any time after it was sent. The checker uses no clock, and sees a record only as an id and a digest.
 
 mod counts;
 mod finding;
@@ -35,11 +33,11 @@ use std::fmt;
 
 use millpond::id::{NodeId, Offset, ShardId};
 
-/// The bit that is set in the id of a record which no append of the history sent. Such a record takes an offset, and all replicas and
-/// reads must agree on it. No tail shows it, and whether it should be stored is checked elsewhere.
+/// The bit set in the id of a record that was not sent by an append in this history. Such a record occupies an offset, and all replicas and
+/// reads must agree on it. Tails do not return it, and the sender ledger checks whether it should be stored.
 pub const OUTSIDE: u64 = 1 << 63;
 
-/// A moment in the global order of a history, from 1. The event of a call's beginning also stands for the call.
+/// A position in the global event order, starting at 1. A call is identified by its start event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event(pub u64);
 
@@ -49,43 +47,40 @@ impl fmt::Display for Event {
     }
 }
 
-/// What a client knows of its request in the end, all attempts taken together.
+/// The final outcome of an append as the client sees it, over all attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// An attempt was answered 204: all records are stored.
+    /// An attempt returned 204, so all records are stored.
     Stored,
-    /// No attempt was, and at least one was answered 503 or 504, or not at all.
+    /// No attempt succeeded, and at least one returned 503 or 504 or got no response.
     Maybe,
-    /// Every attempt was refused: no record is stored.
+    /// Every attempt was rejected, so no record is stored.
     Refused,
 }
 
-/// A record of a request.
+/// A record in an append request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// Its identity; never sent in another record.
+    /// Unique within the run.
     pub id: u64,
-    /// A digest of its bytes.
+    /// A digest of the record's bytes.
     pub digest: u64,
-    /// Which of the run's streams it belongs to, the same number for the same labels throughout.
+    /// Identifies the label set within the run.
     pub stream: u64,
-    /// The shard it must be in, where that is known.
+    /// The shard that must store the record, if known.
     pub shard: Option<ShardId>,
 }
 
-/// A record as a replica holds it.
+/// A record stored by a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Where.
     pub offset: Offset,
-    /// Which.
     pub id: u64,
-    /// A digest of its bytes.
+    /// A digest of the record's bytes.
     pub digest: u64,
 }
 
-/// Everything that the clients of a run did and saw. A call that is never ended counts as unanswered: such an append is
-/// a [`Outcome::Maybe`], and of other calls nothing is known.
+/// All client calls and responses of a run. An append that never ends counts as [`Outcome::Maybe`]. Other unfinished calls are ignored.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     now: Event,
@@ -128,7 +123,7 @@ struct View {
     end: Offset,
 }
 
-/// Of the records that a query selects: those that it showed, and those that it would have shown, were they there.
+/// The records that match a query, split into those it returned and those it would have returned had they been stored.
 #[derive(Clone, Debug)]
 struct Selected {
     found: Vec<u64>,
@@ -145,7 +140,7 @@ struct LocalRead {
 #[derive(Clone, Debug)]
 struct Tail {
     start: BTreeMap<ShardId, Offset>,
-    /// The records that it shows, where these are not all.
+    /// For a filtered tail, the ids of the matching records.
     wanted: Option<BTreeSet<u64>>,
     shown: Vec<Shown>,
     closed: Option<(Event, BTreeMap<ShardId, Offset>)>,
@@ -170,133 +165,131 @@ impl Call<Request, Outcome> {
 }
 
 impl History {
-    /// A producer sends a request for the first time. Records are in the order of the request.
+    /// Records the first attempt of an append. `records` is in request order.
     ///
-    /// Panics where an id was sent before, or once a replica's final content is known.
+    /// Panics if an id was already sent, or if final content has been recorded.
     pub fn begin_append(&mut self, producer: u64, records: Vec<Sent>) -> Event {
-        assert!(self.contents.is_empty(), "nothing is sent once the content is called final");
+        assert!(self.contents.is_empty(), "append started after final content was recorded");
         for record in &records {
-            assert!(self.sent.insert(record.id), "id {} was sent before", record.id);
+            assert!(self.sent.insert(record.id), "id {} was already sent", record.id);
         }
         let at = self.next();
         begin(&mut self.appends, at, Request { producer, records })
     }
 
-    /// The request has been answered, or its client gives up. Attempts in between are not recorded: they repeat the
-    /// request under its key.
+    /// Records the final outcome of an append. Retries are not recorded, because they reuse the idempotency key.
     ///
-    /// Panics where `call` is no open append.
+    /// Panics if `call` is not an open append.
     pub fn end_append(&mut self, call: Event, outcome: Outcome) {
         let at = self.next();
         end(&mut self.appends, call, at, outcome);
     }
 
-    /// A linearizable read of a shard by offset, sent to a node.
+    /// Records the start of a linearizable read by offset.
     pub fn begin_read(&mut self, node: NodeId, shard: ShardId, from: Offset) -> Event {
         let at = self.next();
         begin(&mut self.reads, at, Question { node, shard, from })
     }
 
-    /// The read shows `ids` from the offset asked for on; `end` is the shard's next offset in the view that was read,
-    /// also where fewer records are shown.
+    /// Records a read's response. `ids` starts at the requested offset. `end` is the shard's next offset at the time of the read, even if
+    /// fewer records were returned.
     ///
-    /// Panics where `call` is no open read.
+    /// Panics if `call` is not an open read.
     pub fn end_read(&mut self, call: Event, ids: Vec<u64>, end: Offset) {
         let at = self.next();
         self::end(&mut self.reads, call, at, View { ids, end });
     }
 
-    /// What a node's own replica showed of a shard from an offset on, at this moment. It may be behind.
+    /// Records a read from a node's local replica, which may be stale.
     pub fn local_read(&mut self, node: NodeId, shard: ShardId, from: Offset, ids: Vec<u64>) {
         let returned = self.next();
         self.local_reads.push(LocalRead { asked: Question { node, shard, from }, returned, ids });
     }
 
-    /// A query over all shards for one record.
+    /// Records the start of a query for one record across all shards.
     pub fn begin_search(&mut self, id: u64) -> Event {
         let at = self.next();
         begin(&mut self.searches, at, id)
     }
 
-    /// The search finds the record so many times. A search that fails, or says that its result is partial, is left open.
+    /// Records how many times a search found its record. Leave the search open if it failed or was partial.
     ///
-    /// Panics where `call` is no open search.
+    /// Panics if `call` is not an open search.
     pub fn end_search(&mut self, call: Event, found: u64) {
         let at = self.next();
         end(&mut self.searches, call, at, found);
     }
 
-    /// A query over all shards for records.
+    /// Records the start of a log query across all shards.
     pub fn begin_query(&mut self) -> Event {
         let at = self.next();
         begin(&mut self.queries, at, ())
     }
 
-    /// The query shows records once each, and leaves others out that it selects. Records that its limit may have cut off
-    /// are in neither list. A query that fails, or says that its result is partial, is left open.
+    /// Records the matching records that a query returned and those it omitted. Records that the limit may have cut off are in neither
+    /// list. Leave the query open if it failed or was partial.
     ///
-    /// Panics where `call` is no open query.
+    /// Panics if `call` is not an open query.
     pub fn end_query(&mut self, call: Event, found: Vec<u64>, missed: Vec<u64>) {
         let at = self.next();
         end(&mut self.queries, call, at, Selected { found, missed });
     }
 
-    /// A count over all shards of one producer's records.
+    /// Records the start of a count of one producer's records across all shards.
     pub fn begin_count(&mut self, producer: u64) -> Event {
         let at = self.next();
         begin(&mut self.counts, at, producer)
     }
 
-    /// The count is answered. One that fails, or says that its result is partial, is left open.
+    /// Records the result of a count. Leave the count open if it failed or was partial.
     ///
-    /// Panics where `call` is no open count.
+    /// Panics if `call` is not an open count.
     pub fn end_count(&mut self, call: Event, count: u64) {
         let at = self.next();
         end(&mut self.counts, call, at, count);
     }
 
-    /// A tail of all records begins, in each shard at the offset given; at 0 where none is.
+    /// Records the start of an unfiltered tail at the given offsets. Shards that are not listed start at 0.
     pub fn open_tail(&mut self, start: BTreeMap<ShardId, Offset>) -> Event {
         let at = self.next();
         self.tails.insert(at, Tail { start, wanted: None, shown: Vec::new(), closed: None });
         at
     }
 
-    /// The tail shows its next record. Where a tail opens with what was there before in another order, the caller
-    /// records that part by offset.
+    /// Records the next record of a tail. The caller must sort the tail's initial backlog by offset.
     ///
-    /// Panics where `tail` is no open tail.
+    /// Panics if `tail` is not an open tail.
     pub fn tail_showed(&mut self, tail: Event, shard: ShardId, offset: Offset, id: u64) {
         let at = self.next();
         self.open(tail).shown.push(Shown { at, shard, offset, id });
     }
 
-    /// The tail ends, and claims to have shown everything below these cursors. Of a shard that is left out it claims
-    /// nothing, and neither does a tail that is never closed.
+    /// Closes a tail, which claims to have returned every record below `cursors`. Unlisted shards and tails that are never closed are not
+    /// checked for completeness.
     ///
-    /// Panics where `tail` is no open tail.
+    /// Panics if `tail` is not an open tail.
     pub fn close_tail(&mut self, tail: Event, cursors: BTreeMap<ShardId, Offset>) {
         let at = self.next();
         self.open(tail).closed = Some((at, cursors));
     }
 
-    /// The tail was one of these records only, among all that were ever sent.
+    /// Marks a tail as filtered. `wanted` holds every record sent in the run that matches the filter.
     ///
-    /// Panics where `tail` is no tail.
+    /// Panics if `tail` is not a tail.
     pub fn tail_wants(&mut self, tail: Event, wanted: BTreeSet<u64>) {
-        let known = self.tails.get_mut(&tail).unwrap_or_else(|| panic!("the call of {tail} is no tail"));
+        let known = self.tails.get_mut(&tail).unwrap_or_else(|| panic!("the call at {tail} is not a tail"));
         known.wanted = Some(wanted);
     }
 
-    /// What a replica holds of a shard when all is quiet, in its own order.
+    /// Records a replica's content after convergence, in stored order.
     ///
-    /// Panics where it is known already.
+    /// Panics if it was already recorded.
     pub fn final_content(&mut self, node: NodeId, shard: ShardId, records: Vec<Held>) {
         let earlier = self.contents.entry(shard).or_default().insert(node, records);
-        assert!(earlier.is_none(), "the content of {shard} on node {node} is known already");
+        assert!(earlier.is_none(), "the content of {shard} on node {node} was already recorded");
     }
 
-    /// Leaves a replica's final content out of the check: it was lost for good, or is known to be behind.
+    /// Excludes a replica's final content from the check, because it was lost or is known to be behind.
     pub fn exclude(&mut self, node: NodeId, shard: ShardId) {
         self.excluded.insert((shard, node));
     }
@@ -308,7 +301,7 @@ impl History {
 
     fn open(&mut self, tail: Event) -> &mut Tail {
         let open = self.tails.get_mut(&tail).filter(|tail| tail.closed.is_none());
-        open.unwrap_or_else(|| panic!("the call of {tail} is no open tail"))
+        open.unwrap_or_else(|| panic!("the call at {tail} is not an open tail"))
     }
 }
 
@@ -319,11 +312,11 @@ fn begin<Q, A>(calls: &mut Calls<Q, A>, at: Event, asked: Q) -> Event {
 
 fn end<Q, A>(calls: &mut Calls<Q, A>, call: Event, at: Event, answer: A) {
     let open = calls.get_mut(&call).filter(|call| call.answer.is_none());
-    open.unwrap_or_else(|| panic!("the call of {call} is not open")).answer = Some((at, answer));
+    open.unwrap_or_else(|| panic!("the call at {call} is not open")).answer = Some((at, answer));
 }
 
-/// Checks a history against every rule. Each violation is a sentence that begins with the name of its rule; of each rule
-/// the first few are told, and how many more there are.
+/// Checks a history against all rules. Each violation message starts with the name of its rule. Only the first few violations per rule are
+/// returned, followed by a count of the rest.
 pub fn check(history: &History) -> Vec<String> {
     judge::judge(history)
 }

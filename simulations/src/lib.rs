@@ -1,18 +1,13 @@
-//! Simulations: what Millpond promises, tried under seeded faults. Every run depends on its seed alone, so that a
-//! failure is found again by its number.
+//! Deterministic simulation tests for Millpond. Each run depends only on its seed, so every failure can be reproduced.
 //!
-//! [`world`] is one run of whole nodes, from a [`case`] to a report. A case is data: [`draw`] makes one from a seed,
-//! [`shrink`] a smaller one that still fails. [`node`] is a simulated node over its lives, on the [`ground`] that stands for
-//! its machine and the [`network`] between them; [`faults`] strike them, operators [`operate`] them, and [`membership`] is
-//! what the cluster says of who belongs to it. Clients are in [`workload`], what they saw in
-//! [`history`], which judges it; what is seen from outside in [`observe`], [`groups`] and [`trace`].
-//!
-//! [`naive`] evaluates LogQL over plain records, as the query engine is held to; what clients ask of a cluster under faults is
-//! drawn and judged in [`asking`].
-//! [`fuzz`] has hostile inputs, by name and number, for whatever reads bytes or text.
-//!
-//! [`wal`] runs the log of one node against a model of it, on a disk that loses, tears and flips. [`model`] is that
-//! model.
+//! - [`world`] runs a whole cluster for one [`case`]. [`draw`] generates a case from a seed, and [`shrink`] minimizes a failing one.
+//! - [`node`] is a simulated node, [`ground`] its simulated host, and [`network`] the network between nodes.
+//! - [`faults`] injects faults, [`operate`] performs operator actions, and [`membership`] inspects the cluster's membership state.
+//! - [`workload`] contains the clients. [`history`] records their calls and checks linearizability.
+//! - [`observe`], [`groups`] and [`trace`] record and check the events that nodes emit.
+//! - [`naive`] is a reference LogQL evaluator. [`asking`] uses it to check random queries against a cluster under faults.
+//! - [`fuzz`] generates reproducible malformed inputs for parsers and decoders.
+//! - [`wal`] tests one WAL against a [`model`], on a disk with lost writes, torn writes and bit flips.
 
 mod access;
 pub mod asking;

@@ -1,4 +1,4 @@
-//! What may befall a sealed block on its way from a leader to a follower: it rots, or the leader encoded other records.
+//! Corrupts sealed blocks in transit from a leader to a follower, by flipping a bit or by substituting a valid block with wrong records.
 
 use bytes::Bytes;
 use millpond::block::l1::{Encoder, L1};
@@ -9,7 +9,7 @@ use millpond::storage::lossy::Draws;
 use millpond::transfer::wire::Block;
 use millpond_actors::env::Frame;
 
-/// Spoils so many of a thousand frames that carry a whole block. `None` for a frame that stays as it is.
+/// Corrupts `share` per thousand of the frames that carry a whole block. Returns `None` if the frame is unchanged.
 pub fn spoiled(frame: &Frame, share: u64, draws: &mut Draws) -> Option<Frame> {
     let block = Block::decode(&frame.payload).ok()?;
     let header = Header::decode(&frame.header).ok().filter(|header| header.kind == Kind::Answer)?;
@@ -27,7 +27,7 @@ pub fn spoiled(frame: &Frame, share: u64, draws: &mut Draws) -> Option<Frame> {
     Some(Frame { header: Header { length, ..header }.encode(), payload })
 }
 
-/// A sound block in which one record is missing, or has another line.
+/// Returns a valid block in which one record is missing or has a different line.
 fn forged(block: Bytes, draws: &mut Draws) -> Option<Bytes> {
     let rows = L1::open(block).ok()?.rows(Projection::ALL).ok()?;
     let (wrong, is_missing) = (draws.below(rows.len() as u64) as usize, rows.len() > 1 && draws.below(2) == 0);

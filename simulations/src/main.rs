@@ -1,6 +1,6 @@
-//! The `millpond-simulations` binary: reads the command line and runs one command.
+//! The `millpond-simulations` binary.
 
-/// Writes to standard output. Who has closed it, as `head` does, need not be told; the exit code still says what came of it.
+/// Like `print!`, but ignores write errors such as a pipe closed by `head`. The exit code still reports the result.
 macro_rules! tell {
     ($($text:tt)*) => {{
         use std::io::Write as _;
@@ -21,21 +21,21 @@ use millpond_allocator as _;
 
 use commands::{fuzz, logql, meta, mutants, replay, run, shrink, sweep, wal};
 
-/// Seeded simulations of Millpond: whole nodes under faults, each run again by its seed
+/// Deterministic simulation tests for Millpond: run whole clusters under faults, reproducible by seed
 #[derive(Parser, Debug)]
 #[command(name = "millpond-simulations", max_term_width = 120, arg_required_else_help = true)]
-#[command(after_help = r#"Start here (after `cargo run -p millpond-simulations --`):
-  run --seed 7                   one cluster of three nodes through one plan of faults
-  sweep --seeds 0..200           many, on all cores
+#[command(after_help = r#"Examples (after `cargo run -p millpond-simulations --`):
+  run --seed 7                   run a three-node cluster with the faults of one seed
+  sweep --seeds 0..200           run many seeds on all cores
   replay target/simulations/seed-7.json
-                                 one that failed, again
-  shrink --seed 7                the fewest faults that still fail
-  logql --seeds 0..100           whether queries find what they should
+                                 rerun a saved failure
+  shrink --seed 7                minimize a failing seed
+  logql --seeds 0..100           compare the query engine with a reference evaluator
   fuzz --target parser --seeds 0..100000
-                                 hostile inputs, one target at a time
-  meta --seeds 0..20             whether a seed does the same twice
+                                 fuzz one target
+  meta --seeds 0..20             check that runs are deterministic
 
-Exit codes of every command: 0 every promise was kept, 1 one was broken or the command failed, 2 wrong usage."#)]
+Exit codes for all commands: 0 passed, 1 an invariant was violated or the command failed, 2 usage error."#)]
 struct CommandLine {
     #[command(subcommand)]
     command: Command,
@@ -55,7 +55,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // Before anything in the process can draw or read a clock; the seed comes when the command line is read.
+    // Freeze before anything can read a clock or get random bytes. The real seed is set after parsing the command line.
     if std::env::args_os().nth(1).is_some_and(|command| command == "run" || command == "replay") {
         millpond_shim::freeze(0);
     }

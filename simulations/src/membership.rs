@@ -1,10 +1,8 @@
-//! What the cluster says of itself, as of its latest agreement that any node knows, and what follows for the world: which
-//! nodes belong to it, which may be lost now, and what is not where it should be. It looks only; it changes nothing.
+//! Read-only checks on the latest cluster metadata: which nodes are members, which can safely be lost, and which replicas are misplaced.
 //!
-//! Losing a node is bearable while each group keeps a majority of its replicas, counted before and after the move that is
-//! under way: what a minority of disks takes with it, the others have. Replicas that move may be counted twice then, which
-//! only makes it wait longer. What is damaged counts as lost for the rest of the run, though it may be repaired: the
-//! plan does not know which record lies where.
+//! Losing a node is tolerable if every Raft group keeps a majority of its replicas, both before and after any move in progress. A moving
+//! replica may be counted twice, which only delays the fault. A node with corrupted data counts as lost for the rest of the run, even if it
+//! is repaired, because the simulation does not know which replicas hold which records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,21 +13,20 @@ use millpond::placement::{MemberState, Placement};
 
 use crate::node::{Fate, Node};
 
-/// The latest state of the metadata group that any node has ever applied, in this life or an earlier one. What a node has
-/// acted on is in it.
+/// Returns the newest metadata state that any incarnation of any node has applied. It includes everything that a node has acted on.
 pub fn latest(nodes: &[Arc<Node>]) -> Arc<Cluster> {
     let known = nodes.iter().map(|node| node.known());
     known.max_by_key(|cluster| cluster.applied()).unwrap_or_default()
 }
 
-/// How a node belongs to the cluster, with the disk that it has now; `None` where it does not.
+/// Returns a node's member state, or `None` if it is not a member with its current data directory.
 pub fn state(cluster: &Cluster, node: &Node) -> Option<MemberState> {
     let member = cluster.members().get(&node.id)?;
     let belongs = node.store() == Some(member.store) && node.fate() == Fate::Lives;
     belongs.then_some(member.state).filter(|state| *state != MemberState::Removed)
 }
 
-/// Whether a node of the cluster may lose all that it holds, so that no last copy and no majority goes.
+/// Returns true if a member can lose all its data without any group losing its majority or its last replica.
 pub fn can_bear(nodes: &[Arc<Node>], lost: &Node) -> bool {
     let cluster = latest(nodes);
     if cluster.shards().shards.is_empty() || state(&cluster, lost).is_none() {
@@ -54,21 +51,21 @@ fn groups(cluster: &Cluster) -> impl Iterator<Item = &Placement> {
     cluster.shards().shards.iter().chain(cluster.placement(ShardId::METADATA))
 }
 
-/// Whether a node runs a replica of a shard that the cluster has placed there.
+/// Returns true if a shard has an intact replica placed on this member.
 pub fn holds(cluster: &Cluster, node: &Node, shard: ShardId) -> bool {
     let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id));
     state(cluster, node).is_some() && placed.is_some_and(|replica| !cluster.lost().contains(replica))
 }
 
-/// What is not where it should be, once nothing goes wrong any more: a move under way, a replica on a node that is gone or
-/// drains although another could have it, too few copies or too many. `None` where all is well.
+/// Returns a placement problem that should not exist after convergence: a move in progress, a replica on a lost or draining node although
+/// another node could take it, or a wrong replica count.
 pub fn misplaced(cluster: &Cluster, nodes: &[Arc<Node>]) -> Option<String> {
     if cluster.shards().shards.is_empty() {
-        return Some("the shards have no places".to_owned());
+        return Some("the shards have not been placed".to_owned());
     }
     if let Some(under_way) = cluster.moves().values().next() {
         let (id, shard, why) = (under_way.id, under_way.shard, under_way.why);
-        return Some(format!("move {id} of {shard}, {why}, is under way"));
+        return Some(format!("move {id} of {shard} ({why}) is still in progress"));
     }
     let states: BTreeMap<NodeId, MemberState> =
         nodes.iter().filter_map(|node| Some((node.id, state(cluster, node)?))).collect();
@@ -84,14 +81,14 @@ pub fn misplaced(cluster: &Cluster, nodes: &[Arc<Node>]) -> Option<String> {
         });
         let (shard, copies) = (placement.shard, placement.replicas.len());
         if let (Some(bad), Some((good, _))) = (lacking, could) {
-            return Some(format!("{shard} has a replica on node {bad}, which could be on node {good}"));
+            return Some(format!("{shard} has a replica on node {bad} that should have moved to node {good}"));
         }
-        // How many voters the metadata group has is the placer's choice.
+        // The placer chooses the number of metadata voters.
         let wanted = cluster.copies() as usize;
         if shard == ShardId::METADATA || copies == wanted || copies < wanted && could.is_none() {
             return None;
         }
-        // A copy too many is kept where one of the others is not there.
-        (copies < wanted || lacking.is_none()).then(|| format!("{shard} has {copies} copies instead of {wanted}"))
+        // A surplus replica is kept while one of the other replicas is unavailable.
+        (copies < wanted || lacking.is_none()).then(|| format!("{shard} has {copies} replicas instead of {wanted}"))
     })
 }

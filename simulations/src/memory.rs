@@ -1,5 +1,5 @@
-//! Holds every node to its memory plan: what is charged for requests and queries stays within its part at all times, and nothing is
-//! charged any more once nobody asks for anything.
+//! Checks memory accounting on every node. Request and query memory must stay within their limits at all times, and must be fully released
+//! once all clients have finished.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use tokio::time::sleep;
 use crate::node::Node;
 use crate::observe::Observed;
 
-/// Virtual time between two looks.
+/// Polling interval, in virtual time.
 const LOOK: Duration = Duration::from_millis(50);
-/// A query that fails is answered before other nodes hear that nobody waits for their parts. That news takes no longer.
+/// Time for a query's cancellation to reach other nodes. A failed query returns before they learn of it.
 const NEWS: Duration = Duration::from_millis(500);
 
-/// The accounts of a node that runs.
+/// Returns a node's memory pools, or none if it is down.
 fn accounts(node: &Node) -> Vec<(&'static str, Account)> {
     let of = |up: crate::node::Up| vec![("requests", up.site.memory.requests), ("queries", up.site.memory.queries)];
     node.up().map(of).unwrap_or_default()
 }
 
-/// Looks for as long as it is waited for.
+/// Checks the memory limits periodically until cancelled.
 pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
     loop {
         for node in &nodes {
@@ -29,7 +29,7 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {
                     let node = node.id;
-                    observed.violation(format_args!("memory: {what} of node {node} take {used} bytes of {planned}"));
+                    observed.violation(format_args!("memory: {what} on node {node} use {used} bytes, but the limit is {planned}"));
                     return;
                 }
             }
@@ -38,12 +38,12 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
     }
 }
 
-/// What is still charged once the nodes have heard that the last query is over.
+/// Waits for cancellations to propagate, then returns a violation if any memory is still reserved.
 pub(crate) async fn left(nodes: &[Arc<Node>]) -> Option<String> {
     sleep(NEWS).await;
     nodes.iter().find_map(|node| {
         let charged = accounts(node).into_iter().find(|(_, account)| account.used() > 0)?;
         let (what, account) = charged;
-        Some(format!("node {} holds {} bytes for {what} that nobody makes", node.id, account.used()))
+        Some(format!("node {} still reserves {} bytes for {what} after all have finished", node.id, account.used()))
     })
 }

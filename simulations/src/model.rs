@@ -1,4 +1,4 @@
-//! What a log must hold, kept the naive way: whole, in memory, one step after the other. It does not know disks.
+//! An in-memory reference model of the WAL's contents.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -7,23 +7,22 @@ use millpond::entry::{Entry, HardState, Position, Recovered};
 use millpond::id::{Index, ReplicaId, ShardId};
 use millpond::storage::wal::LogOp;
 
-/// Whose log.
+/// Identifies one Raft log in the WAL.
 pub type Owner = (ShardId, ReplicaId);
 
-/// The smallest change that a crash may leave standing alone.
+/// An atomic change to a Raft log. A crash may preserve any prefix of the steps.
 #[derive(Clone)]
 pub enum Step {
-    /// A new hard state.
     HardState(HardState),
-    /// Entries from an index on are gone.
+    /// Removes the entries at and after an index.
     Truncate(Index),
-    /// One more entry.
+    /// Appends an entry.
     Entry(Entry),
-    /// Entries through a position are gone.
+    /// Removes the entries up to and including a position.
     Trim(Position),
-    /// The log restarts behind a snapshot.
+    /// Resets the Raft log to start after a snapshot.
     Install(Position, HardState),
-    /// The log is gone.
+    /// Deletes the Raft log.
     Forget,
 }
 
@@ -40,14 +39,13 @@ impl fmt::Debug for Step {
     }
 }
 
-/// The logs of all replicas of a node.
+/// The Raft logs of all replicas on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Model {
     logs: BTreeMap<Owner, Recovered>,
 }
 
 impl Model {
-    /// Applies one step.
     pub fn step(&mut self, owner: Owner, step: &Step) {
         let log = self.logs.entry(owner).or_default();
         match step {
@@ -68,12 +66,12 @@ impl Model {
         }
     }
 
-    /// The log of one replica.
+    /// Returns the Raft log of one replica.
     pub fn log(&self, owner: Owner) -> Recovered {
         self.logs.get(&owner).cloned().unwrap_or_default()
     }
 
-    /// What a restarting replica must be given: as the log, with no commit ahead of it.
+    /// Returns the Raft logs as recovery should load them, with each commit index clamped to its log.
     pub fn as_loaded(&self) -> BTreeMap<Owner, Recovered> {
         let mut logs = self.logs.clone();
         for log in logs.values_mut() {
@@ -83,12 +81,12 @@ impl Model {
     }
 }
 
-/// The last index of a log.
+/// Returns the last index of a Raft log.
 pub fn last(log: &Recovered) -> Index {
     log.entries.last().map_or(log.trimmed.index, |entry| entry.index)
 }
 
-/// The steps of a change of a log that ends at `end`.
+/// Splits an operation into atomic steps, for a Raft log whose last index is `end`.
 pub fn steps(op: &LogOp, end: Index) -> Vec<Step> {
     match op {
         LogOp::Append { truncate_from, entries, hard_state } => {
@@ -103,7 +101,7 @@ pub fn steps(op: &LogOp, end: Index) -> Vec<Step> {
     }
 }
 
-/// Logs in a line each, for the report of a failure.
+/// Formats each Raft log on one line, for failure reports.
 pub fn describe(logs: &BTreeMap<Owner, Recovered>) -> String {
     let mut text = String::new();
     for ((shard, replica), log) in logs {
@@ -114,7 +112,7 @@ pub fn describe(logs: &BTreeMap<Owner, Recovered>) -> String {
     text
 }
 
-/// An entry as `index@term:bytes`.
+/// Formats an entry as `index@term:bytes`.
 pub fn describe_entry(entry: &Entry) -> String {
     format!("{}@{}:{}", entry.index, entry.term, entry.payload.len())
 }

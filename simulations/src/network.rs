@@ -1,5 +1,5 @@
-//! The network between simulated nodes: it delays, drops, repeats and reorders frames by its own random stream, and
-//! passes none where it is cut. It knows frames; `lies` knows what some of them mean.
+//! The simulated network. It delays, drops, duplicates and reorders frames using its own random stream, and supports partitions. Frames are
+//! opaque here; `lies` corrupts their contents.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,42 +16,42 @@ use crate::lies;
 use crate::node::{Ending, Life};
 use crate::observe::Observed;
 
-/// A connection that was dropped is made again after this long.
+/// Delay before reconnecting after a connection is dropped.
 const REDIAL: Duration = Duration::from_millis(50);
 
-/// How frames fare where nothing is cut.
+/// Loss, duplication and latency on links that are not partitioned.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Of a thousand so many are dropped.
+    /// Frames dropped, per thousand.
     pub drop: u64,
-    /// Of a thousand so many come twice.
+    /// Frames duplicated, per thousand.
     pub repeat: u64,
-    /// Shortest and longest delay in microseconds.
+    /// Minimum and maximum delay, in microseconds.
     pub delay_us: (u64, u64),
-    /// Whether frames overtake each other; on a connection they do not.
+    /// Whether frames can be reordered, which does not happen within one real connection.
     pub reorders: bool,
 }
 
-/// A process of a node, and what frames come to.
+/// A node's process and the handle that receives its frames.
 type End = (Arc<Life>, Links);
 
 struct State {
     draws: Draws,
     weather: Weather,
     ends: BTreeMap<NodeId, End>,
-    /// Processes whose place another one of the same node took. They go on dialling.
+    /// Processes that were replaced by another process of the same node. They keep trying to connect.
     displaced: BTreeMap<NodeId, End>,
-    /// When the last frame of each direction arrives.
+    /// The latest arrival time in each direction.
     last: BTreeMap<(NodeId, NodeId), Instant>,
-    /// How many faults cut each direction.
+    /// Number of active faults that block each direction.
     cuts: BTreeMap<(NodeId, NodeId), u32>,
 }
 
-/// The network. Clones share it.
+/// The simulated network. Clones share the same state.
 #[derive(Clone)]
 pub struct Network {
     state: Arc<Mutex<State>>,
-    /// Of a thousand sealed blocks so many arrive spoiled.
+    /// Sealed blocks corrupted in transit, per thousand.
     spoiled: u64,
     observed: Arc<Observed>,
 }
@@ -63,7 +63,6 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    /// A network without nodes.
     pub fn new(seed: u64, weather: Weather, spoiled: u64, observed: Arc<Observed>) -> Self {
         let state = State {
             draws: Draws::new(seed),
@@ -76,7 +75,7 @@ impl Network {
         Self { state: Arc::new(Mutex::new(state)), spoiled, observed }
     }
 
-    /// A node is there. Where a process of it is already, the others decide between the two.
+    /// Connects a process to the network. If its node already has a connected process, the peers decide which one to keep.
     pub fn attach(&self, life: &Arc<Life>, links: &Links) {
         if self.state().ends.contains_key(&life.node) {
             tokio::spawn(self.clone().arrive(Arc::clone(life), links.clone()));
@@ -85,7 +84,7 @@ impl Network {
         }
     }
 
-    /// A second process of a node comes: each other node asks the one that it is connected to for a sign of life, as the transport does.
+    /// Handles a duplicate process of a node. As in the real transport, each peer probes the process that it is already connected to.
     async fn arrive(self, life: Arc<Life>, links: Links) {
         while life.is_alive() {
             let ends = self.state().ends.clone();
@@ -96,7 +95,7 @@ impl Network {
                 let connected = self.state().ends.contains_key(&life.node) && others.accepts(life.node);
                 match Arrival::of(connected, answered) {
                     Arrival::Welcome => {}
-                    Arrival::Twin => return links.has_twin(format!("a machine that node {peer} knows")),
+                    Arrival::Twin => return links.has_twin(format!("a host connected to node {peer}")),
                     Arrival::Waits => waits = true,
                 }
             }
@@ -107,7 +106,7 @@ impl Network {
         }
     }
 
-    /// A node is there, and every other dials it.
+    /// Registers a process and connects it to every other node.
     fn enter(&self, life: &Arc<Life>, links: &Links) {
         let others: Vec<NodeId> = self.state().ends.keys().copied().collect();
         let before = self.state().ends.insert(life.node, (Arc::clone(life), links.clone()));
@@ -119,7 +118,7 @@ impl Network {
         }
     }
 
-    /// A process of a node is gone.
+    /// Disconnects a process that has stopped.
     pub fn detach(&self, life: &Arc<Life>) {
         let displaced = {
             let mut state = self.state();
@@ -136,7 +135,7 @@ impl Network {
         }
     }
 
-    /// A machine whose process has ended refuses the others when they dial again.
+    /// Simulates "connection refused" when peers reconnect to a host whose process has exited.
     async fn refuse(self, node: NodeId) {
         sleep(REDIAL).await;
         let ends = self.state().ends.clone();
@@ -147,12 +146,11 @@ impl Network {
         }
     }
 
-    /// From now on frames fare like this.
     pub fn set_weather(&self, weather: Weather) {
         self.state().weather = weather;
     }
 
-    /// Nothing passes in these directions any more, until [`Network::heal`] was called as often.
+    /// Blocks these directions until [`Network::heal`] has been called once for each `cut`.
     pub fn cut(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -160,7 +158,7 @@ impl Network {
         }
     }
 
-    /// Takes back one [`Network::cut`].
+    /// Reverts one [`Network::cut`].
     pub fn heal(&self, directions: &[(NodeId, NodeId)]) {
         let mut state = self.state();
         for direction in directions {
@@ -170,12 +168,12 @@ impl Network {
         }
     }
 
-    /// Nothing is cut any more.
+    /// Removes all partitions.
     pub fn heal_all(&self) {
         self.state().cuts.clear();
     }
 
-    /// The way out of one life of a node.
+    /// Returns the link through which an incarnation sends frames.
     pub fn port(&self, life: &Arc<Life>) -> Arc<dyn PeerLink> {
         Arc::new(Port { life: Arc::clone(life), network: self.clone() })
     }
@@ -184,7 +182,7 @@ impl Network {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether another process of a node is connected in the place of this one.
+    /// Returns true if another process of the same node has replaced this one.
     fn is_taken(&self, life: &Arc<Life>) -> bool {
         self.state().ends.get(&life.node).is_some_and(|(attached, _)| !Arc::ptr_eq(attached, life))
     }
@@ -211,7 +209,7 @@ impl Network {
         });
     }
 
-    /// When copies of a frame arrive; none for one that is lost.
+    /// Returns the arrival times of a frame: none if it is dropped, two if it is duplicated.
     fn fate(&self, from: NodeId, to: NodeId) -> Vec<Instant> {
         let mut state = self.state();
         let Weather { drop, repeat, delay_us: (least, most), reorders } = state.weather;

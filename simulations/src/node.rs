@@ -1,5 +1,5 @@
-//! One simulated node over its lives: it starts the real tree on a seeded disk, clock and network, ends it as a fault
-//! says, and starts it again. What a fault means for a disk and for a process is decided here.
+//! A simulated node. It runs the real supervision tree on a simulated disk, clock and network, restarts it after faults, and defines the
+//! effect of each fault on the disk and the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,28 +26,27 @@ use crate::ground::{Pace, SimClock, SimHalt, SimRandom, SimThreads};
 use crate::network::Network;
 use crate::observe::Observed;
 
-/// A node that could not start for now is started again after this long, and a process that ended itself as well.
+/// Restart delay after a failed start or a self-initiated exit.
 const RESTART: Duration = Duration::from_millis(500);
-/// A node that is not ready after this long counts as recovering no more.
+/// A node that is not ready after this time no longer counts as recovering.
 const RECOVERY: Duration = Duration::from_secs(20);
 
-/// Why a life ended.
+/// Why an incarnation stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// Its process was killed; the machine goes on.
+    /// The process was killed, but the host kept running.
     Killed,
-    /// Its machine lost power.
+    /// The host lost power.
     PowerLost,
-    /// It ended itself.
+    /// The process exited on its own.
     Halted(End, String),
-    /// The root of its tree ended.
+    /// The root supervisor stopped.
     RootEnded(String),
 }
 
-/// One life of a node. What belongs to an ended life has no way out any more.
+/// One incarnation of a node. Once it has ended, its remaining tasks can no longer affect the simulation.
 #[derive(Debug)]
 pub struct Life {
-    /// Whose.
     pub node: NodeId,
     ending: Mutex<Option<Ending>>,
     alive: AtomicBool,
@@ -59,12 +58,11 @@ impl Life {
         Self { node, ending: Mutex::new(None), alive: AtomicBool::new(true), ended: Notify::new() }
     }
 
-    /// Whether it goes on.
     pub fn is_alive(&self) -> bool {
         self.alive.load(Ordering::Relaxed)
     }
 
-    /// Ends it; the first reason counts.
+    /// Ends the incarnation. Only the first reason is kept.
     pub fn end(&self, ending: Ending) {
         if self.alive.swap(false, Ordering::Relaxed) {
             *self.ending.lock().unwrap_or_else(PoisonError::into_inner) = Some(ending);
@@ -72,7 +70,7 @@ impl Life {
         }
     }
 
-    /// Waits for its end.
+    /// Waits until the incarnation has ended.
     pub async fn ended(&self) {
         let ended = self.ended.notified();
         if self.is_alive() {
@@ -82,31 +80,28 @@ impl Life {
 
     pub(crate) fn ending(&self) -> Ending {
         let ending = self.ending.lock().unwrap_or_else(PoisonError::into_inner);
-        ending.clone().expect("a life that ended has its reason")
+        ending.clone().expect("an ended incarnation has a stop reason")
     }
 }
 
-/// A node as long as it runs.
+/// Handles to a running node.
 #[derive(Clone)]
 pub struct Up {
-    /// This life.
     pub life: Arc<Life>,
-    /// Its actors' handles.
     pub site: Site,
-    /// What its listener would serve.
+    /// The HTTP routes.
     pub entrance: Entrance,
-    /// The way to its queriers.
     pub queries: QueryGate,
 }
 
-/// What a node is meant to be.
+/// The desired state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It runs, or comes back.
+    /// The node is running or will restart.
     Lives,
-    /// It does not come back.
+    /// The node will never restart.
     Lost,
-    /// It was not started yet.
+    /// The node has not been started yet.
     Off,
 }
 
@@ -114,30 +109,30 @@ struct State {
     disk: LossyDisk,
     up: Option<Up>,
     fate: Fate,
-    /// Its data folder, once it has begun one.
+    /// The id of the data directory, once initialized.
     store: Option<StoreId>,
-    /// What its earlier lives knew of the cluster.
+    /// The newest cluster state applied by earlier incarnations.
     known: Arc<Cluster>,
-    /// It is being removed from the cluster: it may end itself for that.
+    /// The node is being removed from the cluster, so it may exit.
     leaves: bool,
     down: Duration,
-    /// Operations after which the next recovery loses power.
+    /// Number of disk operations after which the next recovery loses power.
     recovery_power: Option<u64>,
-    /// A sync was made to fail: the end of the process is expected.
+    /// A sync failure was injected, so the process is expected to exit.
     sync_fails: bool,
-    /// Vital actors were made to panic: the end of the process may follow.
+    /// Panics were injected into critical actors, so the process may exit.
     panics: bool,
-    /// A bit on its disk was turned: it may not be whole in the end.
+    /// A bit on the disk was flipped, so the node's final data may be incomplete.
     damaged: bool,
-    /// It runs the build of the level before.
+    /// The node runs a build that only supports the previous cluster version.
     older: bool,
-    /// Its data folder lacks what it held before: it must not go on with it.
+    /// The data directory has lost data, so the node must not keep running with it.
     lacking: bool,
-    /// Its next life begins without a log.
+    /// The next incarnation starts without a WAL.
     log_lost: bool,
-    /// Its next life begins with another number of shards in its settings.
+    /// The next incarnation starts with a different shard count in its configuration.
     other_shards: bool,
-    /// It is a second process of its node, with a copy of the folder.
+    /// This is a duplicate process that runs on a copy of the node's data directory.
     twin: bool,
 }
 
@@ -164,15 +159,11 @@ impl State {
     }
 }
 
-/// One node, whether it runs or not.
+/// A simulated node, running or not.
 pub struct Node {
-    /// Its number.
     pub id: NodeId,
-    /// Its wall clock.
     pub clock: Arc<SimClock>,
-    /// How long its disk takes.
     pub pace: Arc<Pace>,
-    /// Its settings.
     pub config: Config,
     knobs: Knobs,
     wal: WalOptions,
@@ -181,36 +172,29 @@ pub struct Node {
     network: Network,
     observed: Arc<Observed>,
     state: Mutex<State>,
-    /// Whether nothing goes wrong any more.
+    /// True once fault injection has ended.
     calm: watch::Sender<bool>,
 }
 
-/// What a node is made of.
+/// The arguments of [`Node::new`].
 pub struct NodeParts {
-    /// Its settings.
     pub config: Config,
-    /// Its knobs.
     pub knobs: Knobs,
-    /// The bounds of its log.
     pub wal: WalOptions,
-    /// Workers of its pool.
+    /// Size of the thread pool.
     pub workers: usize,
-    /// Its wall clock.
     pub clock: Arc<SimClock>,
-    /// How long its disk takes.
     pub pace: Arc<Pace>,
-    /// Its random bits.
     pub random: Arc<SimRandom>,
-    /// Its disk.
     pub disk: LossyDisk,
-    /// Whether it is started with the run.
+    /// Whether the node starts at the beginning of the run.
     pub starts: bool,
-    /// Whether it begins with the build of the level before.
+    /// Whether the node starts on a build that only supports the previous cluster version.
     pub older: bool,
 }
 
 impl Node {
-    /// A node that does not run yet.
+    /// Creates a node without starting it.
     pub fn new(parts: NodeParts, network: Network, observed: Arc<Observed>) -> Self {
         let NodeParts { config, knobs, wal, workers, clock, pace, random, disk, starts, older } = parts;
         let state = State::new(disk, if starts { Fate::Lives } else { Fate::Off }, older);
@@ -234,35 +218,34 @@ impl Node {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The node, where it runs.
+    /// Returns the node's handles if it is running.
     pub fn up(&self) -> Option<Up> {
         self.state().up.clone().filter(|up| up.life.is_alive())
     }
 
-    /// What is meant to become of it.
     pub fn fate(&self) -> Fate {
         self.state().fate
     }
 
-    /// Its data folder; none before it has begun one, and where it lacks what it held.
+    /// Returns the id of the data directory, or `None` if it is uninitialized or has lost data.
     pub fn store(&self) -> Option<StoreId> {
         let state = self.state();
         state.store.filter(|_| !state.lacking)
     }
 
-    /// Whether it has a data folder with which it must not go on.
+    /// Returns true if the data directory has lost data, so the node must not keep running with it.
     pub fn is_lacking(&self) -> bool {
         self.state().lacking
     }
 
-    /// The latest that it knew of the cluster, in any of its lives.
+    /// Returns the newest cluster state that any incarnation has applied.
     pub fn known(&self) -> Arc<Cluster> {
         let state = self.state();
         let now = state.up.as_ref().map(|up| Arc::clone(&up.site.board.cluster().borrow()));
-        now.into_iter().chain([Arc::clone(&state.known)]).max_by_key(|known| known.applied()).expect("one at least")
+        now.into_iter().chain([Arc::clone(&state.known)]).max_by_key(|known| known.applied()).expect("the iterator is not empty")
     }
 
-    /// Switches a spare node on; whether it was off.
+    /// Starts a spare node. Returns false if it was already started.
     pub fn switch_on(self: &Arc<Self>) -> bool {
         let off = self.fate() == Fate::Off;
         if off {
@@ -272,17 +255,16 @@ impl Node {
         off
     }
 
-    /// Somebody asks the cluster to remove it: it may end itself.
+    /// Allows the node to exit, because an operator is removing it from the cluster.
     pub fn expect_removal(&self) {
         self.state().leaves = true;
     }
 
-    /// Its disk.
     pub fn disk(&self) -> LossyDisk {
         self.state().disk.clone()
     }
 
-    /// Ends its life, to come back after a while.
+    /// Stops the current incarnation. The node restarts after `down`.
     pub fn end(&self, ending: Ending, down: Duration) {
         let up = {
             let mut state = self.state();
@@ -294,74 +276,74 @@ impl Node {
         }
     }
 
-    /// Its process ends, and comes back with another build.
+    /// Restarts the node with the current build (`newer`) or the previous one.
     pub fn exchange(&self, newer: bool) {
         self.check_level(&self.known());
         self.end(Ending::Killed, RESTART);
         self.state().older = !newer;
     }
 
-    /// The power goes so many disk operations from now.
+    /// Schedules a power loss after the given number of disk operations.
     pub fn power_off_after(&self, operations: u64, down: Duration) {
         let mut state = self.state();
         state.down = down;
         state.disk.power_off_after(operations);
     }
 
-    /// The next recovery loses power after so many disk operations.
+    /// Crashes the node now, and again after the given number of disk operations during recovery.
     pub fn crash_in_recovery(&self, operations: u64, down: Duration) {
         self.state().recovery_power = Some(operations);
         self.end(Ending::PowerLost, down);
     }
 
-    /// The first sync after so many disk operations fails.
+    /// Makes the first sync after the given number of disk operations fail.
     pub fn fail_sync_after(&self, operations: u64, down: Duration) {
         let mut state = self.state();
         (state.down, state.sync_fails) = (down, true);
         state.disk.fail_sync_after(operations);
     }
 
-    /// An actor is made to panic whose end may be the node's.
+    /// Allows the node to exit, because a panic is being injected into a critical actor.
     pub fn expect_end(&self) {
         self.state().panics = true;
     }
 
-    /// A bit on its disk is turned.
+    /// Records that a bit on the disk is being flipped.
     pub fn expect_damage(&self) {
         self.state().damaged = true;
         self.observed.damaged(self.id);
     }
 
-    /// Whether a bit on its disk was turned.
+    /// Returns true if a bit on the disk was flipped.
     pub fn is_damaged(&self) -> bool {
         self.state().damaged
     }
 
-    /// The run is over.
+    /// Stops the node at the end of the run.
     pub fn leave(&self) {
         self.state().fate = Fate::Lost;
         self.end(Ending::Killed, RESTART);
     }
 
-    /// It does not come back.
+    /// Stops the node permanently, as a fault.
     pub fn lose(&self) {
         self.state().fate = Fate::Lost;
         self.observed.saw("node lost for good");
         self.end(Ending::PowerLost, RESTART);
     }
 
-    /// It comes back on an empty disk.
+    /// Restarts the node with an empty disk.
     pub fn wipe(&self) {
         self.emptied(Some(LossyDisk::new(self.random.draw())), "node wiped");
         self.end(Ending::PowerLost, RESTART);
     }
 
-    /// A copy of its disk as a crash at this moment would leave it.
+    /// Returns a copy of the disk as a crash would leave it now.
     pub fn image(&self) -> LossyDisk {
         self.disk().image(self.random.draw(), "")
     }
 
-    /// An older copy of its disk is put back. It must set it aside.
+    /// Restarts the node from a stale copy of its disk, which it must quarantine.
     pub fn put_back(&self, copy: LossyDisk) {
         {
             let mut state = self.state();
@@ -370,7 +352,7 @@ impl Node {
         self.end(Ending::PowerLost, RESTART);
     }
 
-    /// It comes back without its log. It must not start.
+    /// Restarts the node without its WAL. It must refuse to start.
     pub fn lose_log(&self) {
         {
             let mut state = self.state();
@@ -379,13 +361,13 @@ impl Node {
         self.end(Ending::Killed, RESTART);
     }
 
-    /// It comes back with another number of shards in its settings. It must not start with them.
+    /// Restarts the node with a different shard count. It must refuse to start.
     pub fn start_with_other_shards(&self) {
         self.state().other_shards = true;
         self.end(Ending::Killed, RESTART);
     }
 
-    /// A second process of it, elsewhere, with a copy of its disk. It must end.
+    /// Creates a duplicate process on a copy of the disk. The duplicate must exit.
     pub fn twin(&self, copy: LossyDisk) -> Arc<Self> {
         let state = State { twin: true, lacking: true, ..State::new(copy, Fate::Lives, self.is_older()) };
         Arc::new(Self {
@@ -404,7 +386,7 @@ impl Node {
         })
     }
 
-    /// What it held is gone for good, and it begins with an empty disk.
+    /// Records that the node has lost all its data and starts again as a non-member.
     fn emptied(&self, disk: Option<LossyDisk>, saw: &'static str) {
         {
             let mut state = self.state();
@@ -415,7 +397,7 @@ impl Node {
         self.observed.outside(self.id);
     }
 
-    /// From now on nothing goes wrong: it comes back at once.
+    /// Ends fault injection: heals the disk and cuts any downtime short.
     pub fn calm(&self) {
         self.calm.send_replace(true);
         let mut state = self.state();
@@ -423,7 +405,7 @@ impl Node {
         state.disk.heal();
     }
 
-    /// Lives one life after the other, until it is not to come back.
+    /// Runs and restarts the node until it is stopped permanently.
     pub async fn run(self: Arc<Self>) {
         loop {
             if self.fate() == Fate::Lost {
@@ -456,7 +438,7 @@ impl Node {
         }
     }
 
-    /// What the end of a life leaves behind, and whether it was to be expected.
+    /// Applies the effect of a stop to the disk, and reports a violation if the stop was unexpected.
     fn ended(&self, ending: &Ending) {
         self.observed.trace.line(format_args!("n{} is down: {ending:?}", self.id));
         self.observed.ended(self.id);
@@ -496,34 +478,34 @@ impl Node {
                     self.emptied(None, "older folder set aside");
                 } else if !expected {
                     drop(state);
-                    self.observed.violation(format_args!("node {} ended itself, {end:?}: {why}", self.id));
+                    self.observed.violation(format_args!("node {} halted unexpectedly, {end:?}: {why}", self.id));
                 }
             }
             Ending::RootEnded(why) => {
                 state.disk.kill();
-                // The registry is written by actors, whose supervisors give up where its disk has failed.
+                // Actors write the registry, so their supervisors give up after a disk failure.
                 if !state.panics && !sync_failed {
                     drop(state);
-                    self.observed.violation(format_args!("the tree of node {} ended: {why}", self.id));
+                    self.observed.violation(format_args!("the supervision tree of node {} stopped unexpectedly: {why}", self.id));
                 }
             }
         }
     }
 
-    /// Nothing of a later level may come to a node whose build does not know it.
+    /// Checks that a node never applies a cluster version that its build does not support.
     fn check_level(&self, known: &Cluster) {
         if self.is_older() && known.level() > Level::FIRST {
             let (id, level) = (self.id, known.level());
-            self.observed.violation(format_args!("level: node {id} runs an older build and is told of level {level}"));
+            self.observed.violation(format_args!("level: node {id} runs an older build but applied cluster version {level}"));
         }
     }
 
-    /// Whether it runs the build of the level before.
+    /// Returns true if the node's build only supports the previous cluster version.
     pub fn is_older(&self) -> bool {
         self.state().older
     }
 
-    /// What the node says that it runs.
+    /// Returns the build information that the node advertises.
     fn build(&self) -> Build {
         let known = |level: Level| Versions { oldest: Level::FIRST.0, newest: level.0 };
         let protocol = known(if self.is_older() { Level::FIRST } else { Level::NEWEST });
@@ -531,7 +513,7 @@ impl Node {
     }
 
     fn not_started(&self, why: BootError) {
-        self.observed.trace.line(format_args!("n{} does not start: {why}", self.id));
+        self.observed.trace.line(format_args!("n{} failed to start: {why}", self.id));
         let disk = self.disk();
         if disk.is_powered_off() {
             self.observed.saw("crash in recovery");
@@ -544,7 +526,7 @@ impl Node {
         } else {
             disk.kill();
             if why.class() != Class::Retry && !std::mem::take(&mut self.state().sync_fails) {
-                self.observed.violation(format_args!("node {} does not start: {why}", self.id));
+                self.observed.violation(format_args!("node {} failed to start: {why}", self.id));
             }
         }
     }
@@ -566,11 +548,11 @@ impl Node {
             self.observed.saw("start on a full disk");
         }
         if log_lost && store.identity.identity.belongs.is_none() {
-            // It had not taken part in anything yet.
+            // The node had not joined a cluster yet, so it has lost nothing.
             self.state().lacking = false;
         }
         let mut config = self.config.clone();
-        // Who has not heard how many there are is told by the others.
+        // A node that has not stored the shard count yet learns it from its peers.
         if self.state().other_shards && store.shards.is_some() {
             config.cluster.shards += 1;
         }
@@ -581,7 +563,7 @@ impl Node {
         }
         if let Some((file, offset)) = &store.report.cut {
             self.observed.saw("torn tail cut");
-            self.observed.trace.line(format_args!("n{} cut its log in {file} at {offset}", self.id));
+            self.observed.trace.line(format_args!("n{} truncated WAL file {file} at {offset}", self.id));
         }
         let boot = store.identity.boot;
         let life = Arc::new(Life::new(self.id));
@@ -617,12 +599,12 @@ impl Node {
         Ok((up, running))
     }
 
-    /// Says that a node is recovering until it serves its shards.
+    /// Counts the node as recovering until it is ready.
     fn watch_recovery(&self, up: Up) {
         let observed = Arc::clone(&self.observed);
         observed.recovering(true);
         tokio::spawn(async move {
-            // A node outside is never ready.
+            // A non-member never becomes ready.
             let outside = Instant::now() + RECOVERY;
             while up.life.is_alive() && up.site.board.ready().is_err() && Instant::now() < outside {
                 sleep(RESTART / 10).await;

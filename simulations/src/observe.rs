@@ -1,6 +1,5 @@
-//! Everything that is seen of a run while it goes on: the trace, what replicas apply and who leads, panics, and how often
-//! rare things happened. It listens to the events that the product itself tells through `tracing`. What is told of members
-//! and moves is `groups`' to judge.
+//! Observes a run through the `tracing` events that the nodes emit. Writes the trace, checks applied entries, leaders and panics, and keeps
+//! the coverage counters. Membership and move events are checked by `groups`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
@@ -18,9 +17,9 @@ use crate::copies;
 use crate::groups::{Configuration, Groups};
 use crate::trace::Trace;
 
-/// Violations told of one run; more say nothing new.
+/// Maximum number of violations reported per run.
 const VIOLATIONS_MAX: usize = 20;
-/// Rare things that a sweep must have met, each at least once.
+/// Names of the coverage counters: rare events that a sweep should reach at least once.
 pub const RARE: &[&str] = &[
     "acknowledged batch sent again",
     "acknowledgement withheld",
@@ -95,31 +94,29 @@ pub const RARE: &[&str] = &[
 
 #[derive(Default)]
 struct State {
-    /// Term and payload digest of each committed entry, as first applied by anybody.
+    /// Term, payload digest and node of the first application of each committed entry.
     applied: BTreeMap<(String, u64), (u64, u64, String)>,
     leaders: BTreeMap<(String, u64), String>,
     violations: Vec<String>,
     seen: BTreeMap<&'static str, u64>,
-    /// Nodes that are recovering.
+    /// Number of nodes that are recovering.
     recovering: u32,
-    /// Panics with these words are part of a fault.
+    /// Whether panics in redb are expected, because a disk was corrupted.
     damage_allowed: bool,
     groups: Groups,
     disks: BTreeMap<u64, LossyDisk>,
     damaged: BTreeSet<u64>,
-    /// Nodes that do not form the cluster and have not taken part in it yet.
+    /// Nodes that are not initial members of the cluster.
     spares: BTreeSet<u64>,
 }
 
-/// What is seen of one run.
+/// Collects the trace, violations and coverage counters of one run.
 pub struct Observed {
-    /// The lines of the run.
     pub trace: Trace,
     state: Mutex<State>,
 }
 
 impl Observed {
-    /// Nothing yet.
     pub fn new(trace: Trace) -> Self {
         let seen = RARE.iter().map(|rare| (*rare, 0)).collect();
         Self { trace, state: Mutex::new(State { seen, ..State::default() }) }
@@ -129,7 +126,7 @@ impl Observed {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A promise was broken.
+    /// Records an invariant violation.
     pub fn violation(&self, what: impl fmt::Display) {
         self.trace.line(format_args!("VIOLATION {what}"));
         let mut state = self.state();
@@ -138,71 +135,71 @@ impl Observed {
         }
     }
 
-    /// Whether every promise was kept so far.
+    /// Returns true if there are no violations so far.
     pub fn holds(&self) -> bool {
         self.state().violations.is_empty()
     }
 
-    /// A rare thing happened.
+    /// Increments a coverage counter.
     pub fn saw(&self, rare: &'static str) {
-        *self.state().seen.get_mut(rare).expect("every rare thing is listed") += 1;
+        *self.state().seen.get_mut(rare).expect("every coverage counter is listed in the table of counters") += 1;
     }
 
-    /// Nodes whose disks hold turned bits may panic in redb, which trusts its files; the product catches that.
+    /// Tolerates panics in redb, which can panic on a corrupted file. Millpond catches those panics.
     pub fn allow_damage(&self) {
         self.state().damage_allowed = true;
     }
 
-    /// A node waits outside the cluster: it must take part in nothing until [`Observed::taken_in`].
+    /// Marks a node as a non-member. It must not participate in any group until [`Observed::taken_in`].
     pub fn outside(&self, node: NodeId) {
         let now = self.trace.elapsed();
         self.state().groups.outside(node.0, now);
     }
 
-    /// A node that forms no cluster waits outside.
+    /// Marks a node as a spare, which starts as a non-member.
     pub fn spare(&self, node: NodeId) {
         self.outside(node);
         self.state().spares.insert(node.0);
     }
 
-    /// Somebody asks for a node to be taken into the cluster, with the data folder that it has.
+    /// Records that an operator asked to admit a node with its current data directory.
     pub fn taken_in(&self, node: NodeId) {
         self.state().groups.taken_in(node.0);
     }
 
-    /// A node starts with this data folder, on this disk.
+    /// Records the data directory and disk that a node started with.
     pub fn starts(&self, node: NodeId, store: StoreId, disk: LossyDisk) {
         let mut state = self.state();
         state.groups.starts(node.0, store.0);
         state.disks.insert(node.0, disk);
     }
 
-    /// A bit on the disk of a node is turned: what it holds from now on is not judged.
+    /// Records a bit flip on a node's disk. The node's files are no longer verified.
     pub fn damaged(&self, node: NodeId) {
         self.state().damaged.insert(node.0);
     }
 
-    /// The life of a node ends.
+    /// Records that an incarnation stopped.
     pub fn ended(&self, node: NodeId) {
         if self.state().groups.any_joint() {
-            self.trace.line(format_args!("n{node} ends while members change"));
+            self.trace.line(format_args!("n{node} stopped during a membership change"));
             self.saw("joint change under crash");
         }
     }
 
-    /// Something goes wrong from now on, for so long.
+    /// Records a fault that starts now.
     pub fn fault(&self, lasts: Duration) {
         let now = self.trace.elapsed();
         self.state().groups.fault(now, now + lasts);
     }
 
-    /// A node begins or ends recovering.
+    /// Records the start or end of a node's recovery.
     pub fn recovering(&self, begins: bool) {
         let mut state = self.state();
         state.recovering = if begins { state.recovering + 1 } else { state.recovering.saturating_sub(1) };
     }
 
-    /// A frame is sent and arrives so many times.
+    /// Traces a sent frame and the number of times it will be delivered.
     pub fn frame(&self, from: NodeId, to: NodeId, frame: &Frame, copies: usize) {
         if copies > 1 {
             self.saw("frame repeated");
@@ -212,17 +209,17 @@ impl Observed {
         self.trace.line(format_args!("n{from} > n{to} {bytes} bytes {sum:016x} x{copies}"));
     }
 
-    /// A panic somewhere in the process.
+    /// Records a panic, which is a violation unless it was injected or expected.
     pub fn panicked(&self, what: &str, place: &str) {
         let on_purpose = what.contains("crashed on purpose");
         let caught = self.state().damage_allowed && place.contains("redb");
         self.trace.line(format_args!("panic: {what}"));
         if !on_purpose && !caught {
-            self.violation(format_args!("an actor panicked that nobody crashed: {what} at {place}"));
+            self.violation(format_args!("unexpected panic in an actor: {what} at {place}"));
         }
     }
 
-    /// Violations, and how often each rare thing happened.
+    /// Returns the violations and the coverage counters.
     pub fn outcome(&self) -> (Vec<String>, BTreeMap<String, u64>) {
         let state = self.state();
         let seen = state.seen.iter().map(|(rare, times)| ((*rare).to_owned(), *times)).collect();
@@ -270,7 +267,7 @@ impl Observed {
         self.trace.line(format_args!("{}{}", fields.message, fields.others));
     }
 
-    /// A committed entry is the same wherever and whenever it is applied.
+    /// Checks that every node applies the same entry at the same index.
     fn applied(&self, fields: &Fields) {
         let (Some(shard), Some(index)) = (fields.text("shard"), fields.number("index")) else { return };
         let (term, sum) = (fields.number("term").unwrap_or(0), fields.number("sum").unwrap_or(0));
@@ -283,14 +280,14 @@ impl Observed {
         };
         if (first.0, first.1) != (term, sum) {
             self.violation(format_args!(
-                "committed: {shard} index {index} was applied with term {} on node {} and with term {term} and other \
-                 content on node {node}",
+                "committed: {shard} index {index} was applied with term {} on node {}, but node {node} applied a different entry \
+                 with term {term}",
                 first.0, first.2
             ));
         }
     }
 
-    /// A term has one leader.
+    /// Checks that each term has at most one leader.
     fn role(&self, fields: &Fields) {
         if fields.text("role").as_deref() != Some("Leader") {
             return;
@@ -309,7 +306,7 @@ impl Observed {
     }
 }
 
-/// What is told of groups and moves.
+/// Membership and move events.
 impl Observed {
     fn judged(&self, wrong: Option<String>) {
         if let Some(wrong) = wrong {
@@ -317,7 +314,7 @@ impl Observed {
         }
     }
 
-    /// A node takes part in a group, which one outside must not.
+    /// Checks that a node that participates in a group is a cluster member.
     fn takes_part(&self, fields: &Fields, shard: &str) {
         let Some(node) = fields.number("node") else { return };
         let now = self.trace.elapsed();
@@ -352,7 +349,7 @@ impl Observed {
         self.judged(members);
     }
 
-    /// Every file that came with a snapshot is what the snapshot says of it.
+    /// Verifies the files of an installed snapshot.
     fn installed(&self, fields: &Fields) {
         self.saw("snapshot installed");
         let (Some(shard), Some(node)) = (fields.text("shard"), fields.number("node")) else { return };
@@ -361,7 +358,7 @@ impl Observed {
             state.disks.get(&node).filter(|_| !state.damaged.contains(&node)).cloned()
         };
         let wrong = disk.and_then(|disk| copies::unlike_its_snapshot(&disk, &shard));
-        self.judged(wrong.map(|why| format!("copy: node {node} installed what it did not check: {why}")));
+        self.judged(wrong.map(|why| format!("copy: node {node} installed a snapshot with an invalid file: {why}")));
     }
 
     fn began(&self, fields: &Fields) {
@@ -393,7 +390,7 @@ impl Observed {
     }
 }
 
-/// The fields of one event.
+/// The fields of a `tracing` event.
 #[derive(Default)]
 struct Fields {
     message: String,
@@ -410,13 +407,13 @@ impl Fields {
         self.values.get(name)?.parse().ok()
     }
 
-    /// The numbers in a field, whatever is around them.
+    /// Returns all numbers in a field's text.
     fn numbers(&self, name: &str) -> BTreeSet<u64> {
         let text = self.values.get(name).map_or("", String::as_str);
         text.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
     }
 
-    /// The members of a group.
+    /// Parses a Raft configuration from the fields.
     fn configuration(&self) -> Configuration {
         Configuration {
             voters: self.numbers("voters"),
@@ -438,7 +435,7 @@ impl Visit for Fields {
     }
 }
 
-/// Hands the product's own events over.
+/// A `tracing` subscriber that forwards Millpond's events to [`Observed`].
 pub struct Listener(pub Arc<Observed>);
 
 impl tracing::Subscriber for Listener {

@@ -1,6 +1,7 @@
-//! What operators do: each operation of a plan, asked of one node after the other until it is done, makes no sense, or has
-//! taken too long. What the cluster makes of it is judged by what it says of itself in the end, not by the answer: an
-//! operator may be refused, and may not hear that he was not.
+//! Simulated operators. Each operation is retried on one node after another until it succeeds, is rejected or times out.
+//!
+//! The checks use the final cluster state instead of the responses, because an operation may be rejected, or succeed without the operator
+//! getting a response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,33 +26,31 @@ use crate::node::{Node, Up};
 use crate::observe::Observed;
 use crate::workload::CROWDED;
 
-/// For how long an operation is asked for.
+/// How long an operation is retried.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Between two attempts.
+/// Delay between two attempts.
 const AGAIN: Duration = Duration::from_millis(300);
 
-/// Who operates on what.
+/// Performs the operations of a case.
 pub struct Operators {
-    /// The nodes, spare ones last.
+    /// All nodes, with the spares last.
     pub nodes: Vec<Arc<Node>>,
-    /// Where it is told.
     pub observed: Arc<Observed>,
-    /// Whether somebody has asked for the newest level.
+    /// Whether an operator has asked to raise the cluster version.
     pub finishes: AtomicBool,
-    /// What they were told of tokens and limits.
     pub told: Arc<Told>,
 }
 
-/// What came of one attempt.
+/// The result of one attempt at an operation.
 enum Attempt {
     Done,
-    /// It makes no sense, for this reason.
+    /// Rejected permanently, with the reason.
     Refused(String),
-    /// It may be another time.
+    /// Failed temporarily, with the reason.
     Again(String),
 }
 
-/// Carries out the operations of a case. Ends with the last of them; whoever drops it leaves them where they are.
+/// Performs all operations of a case. Dropping the future abandons the unfinished ones.
 pub async fn play(operators: Arc<Operators>, case: &Case) {
     let start = Instant::now();
     let mut under_way = JoinSet::new();
@@ -88,7 +87,7 @@ impl Operators {
         }
     }
 
-    /// Counts what seldom comes to be done.
+    /// Increments the coverage counter for a successful operation, if it has one.
     fn saw(&self, operation: Operation) {
         if matches!(operation, Operation::ReplaceStore { .. }) {
             self.observed.saw("store replaced");
@@ -115,7 +114,7 @@ impl Operators {
             Operation::FinishUpgrade => self.finish_upgrade(turn),
             Operation::CreateToken { token } => Ok(Told::create(token)),
             Operation::RevokeToken { token } => {
-                self.told.revoke(token).ok_or_else(|| Attempt::Again("nobody has it yet".to_owned()))
+                self.told.revoke(token).ok_or_else(|| Attempt::Again("the token has not been created yet".to_owned()))
             }
             Operation::LimitTenant { rate } => Ok(Told::limit(rate)),
             Operation::LimitStreams { streams } => {
@@ -124,13 +123,13 @@ impl Operators {
             }
         };
         match command {
-            // As the routes do: a node of the build before would not understand it.
+            // The HTTP routes make the same check, because a node on the previous build would not understand the command.
             Ok(command) if command.needs() > cluster.level() && !matches!(command, Command::RaiseLevel { .. }) => {
                 Attempt::Again("the upgrade is not finished".to_owned())
             }
             Ok(command) => {
                 let attempt = self.govern(turn, command.clone()).await;
-                // `Told` takes any limit for that of the tenant whose rate it checks.
+                // `Told` would mistake a stream limit for the rate limit that it checks.
                 if matches!(attempt, Attempt::Done) && !matches!(operation, Operation::LimitStreams { .. }) {
                     self.told.done(&command);
                 }
@@ -148,14 +147,14 @@ impl Operators {
     fn start(&self, node: u64) -> Attempt {
         match self.node(node) {
             Ok(node) if node.switch_on() => Attempt::Done,
-            Ok(_) => Attempt::Refused("it is on".to_owned()),
+            Ok(_) => Attempt::Refused("the node is already started".to_owned()),
             Err(not) => not,
         }
     }
 
     fn exchange(&self, id: u64, newer: bool) -> Attempt {
         if !newer && self.finishes.load(Ordering::Relaxed) {
-            return Attempt::Refused("somebody finishes the upgrade".to_owned());
+            return Attempt::Refused("the upgrade is being finished".to_owned());
         }
         match self.node(id) {
             Ok(node) => {
@@ -166,11 +165,11 @@ impl Operators {
         }
     }
 
-    /// Goes by what the node says whose turn it is, as its route does. Who exchanges nodes waits until that node has heard of it.
+    /// Decides from the view of the selected node, as the HTTP route does. Waits until that node knows of every downgraded node.
     fn finish_upgrade(&self, turn: usize) -> Result<Command, Attempt> {
         let again = |why: &str| Attempt::Again(why.to_owned());
         let ups: Vec<Up> = self.nodes.iter().filter_map(|node| node.up()).filter(belongs).collect();
-        let up = ups.get(turn % ups.len().max(1)).ok_or_else(|| again("no node is up that belongs to the cluster"))?;
+        let up = ups.get(turn % ups.len().max(1)).ok_or_else(|| again("no cluster member is up"))?;
         let board = &up.site.board;
         let levels = board.levels();
         let unheard = |node: &Arc<Node>| node.is_older() && levels.get(&node.id) > Some(&Level::FIRST);
@@ -179,16 +178,16 @@ impl Operators {
             self.finishes.store(true, Ordering::Relaxed);
             Ok(Command::RaiseLevel { level: upgrade.newest })
         } else {
-            Err(again("nodes are away or older"))
+            Err(again("some nodes are unreachable or run the older build"))
         }
     }
 
-    /// Fewer copies are kept only while all nodes are there: one that is away may hold one of the two that are left for a while, and
-    /// then neither is a majority.
+    /// Lowers the replication factor only while all members are up. Otherwise a node that is down could hold one of two remaining replicas,
+    /// and the group would have no majority.
     fn set_replication(&self, cluster: &Cluster, copies: u32) -> Result<Command, Attempt> {
         let is_away = |node: &&Arc<Node>| state(cluster, node).is_some() && node.up().is_none();
         match self.nodes.iter().find(is_away) {
-            Some(away) if copies < cluster.copies() => Err(Attempt::Again(format!("node {} is away", away.id))),
+            Some(away) if copies < cluster.copies() => Err(Attempt::Again(format!("node {} is down", away.id))),
             Some(_) | None => Ok(Command::SetReplication { copies }),
         }
     }
@@ -196,20 +195,20 @@ impl Operators {
     fn add(&self, id: u64) -> Result<Command, Attempt> {
         let node = self.node(id)?;
         node.switch_on();
-        let store = node.store().ok_or_else(|| Attempt::Again("it has no data folder yet".to_owned()))?;
-        let settings = node.config.cluster.node(node.id).expect("a node is in its own cluster file");
+        let store = node.store().ok_or_else(|| Attempt::Again("the node has no data directory yet".to_owned()))?;
+        let settings = node.config.cluster.node(node.id).expect("a node is listed in its own cluster file");
         let zone = settings.zone.as_ref().map_or("", |zone| zone.as_str()).to_owned();
         self.observed.taken_in(node.id);
         Ok(Command::AddNode { node: node.id, store, address: settings.peer.as_str().to_owned(), zone })
     }
 
-    /// Only where the data folder is another than the cluster knows: who has not lost anything is not replaced.
+    /// Returns the command only if the node's data directory differs from the one that the cluster has recorded.
     fn replace(&self, cluster: &Cluster, id: u64) -> Result<Command, Attempt> {
         let node = self.node(id)?;
-        let store = node.store().ok_or_else(|| Attempt::Again("it has no data folder yet".to_owned()))?;
+        let store = node.store().ok_or_else(|| Attempt::Again("the node has no data directory yet".to_owned()))?;
         let member = cluster.members().get(&node.id);
         if member.is_none_or(|member| member.store == store) {
-            return Err(Attempt::Again("its data folder is not another one".to_owned()));
+            return Err(Attempt::Again("the node's data directory has not changed".to_owned()));
         }
         self.observed.taken_in(node.id);
         Ok(Command::ReplaceStore { node: node.id, store })
@@ -221,16 +220,16 @@ impl Operators {
         Ok(Command::RemoveNode { node: node.id })
     }
 
-    /// Asks the node whose turn it is, of those that belong to the cluster.
+    /// Proposes a command through a running member, chosen round-robin.
     async fn govern(&self, turn: usize, command: Command) -> Attempt {
         let ups: Vec<Up> = self.nodes.iter().filter_map(|node| node.up()).filter(belongs).collect();
         if ups.is_empty() {
-            return Attempt::Again("no node is up that belongs to the cluster".to_owned());
+            return Attempt::Again("no cluster member is up".to_owned());
         }
         let up = &ups[turn % ups.len()];
         let carried = tokio::select! {
             biased;
-            () = up.life.ended() => return Attempt::Again("the node died meanwhile".to_owned()),
+            () = up.life.ended() => return Attempt::Again("the node stopped during the request".to_owned()),
             carried = govern(&up.site, command) => carried,
         };
         match carried {
@@ -242,19 +241,19 @@ impl Operators {
     }
 
     fn transfer(&self, cluster: &Cluster, shard: ShardId, pick: u64) -> Attempt {
-        let Some(placement) = cluster.placement(shard) else { return Attempt::Again("it has no place yet".to_owned()) };
+        let Some(placement) = cluster.placement(shard) else { return Attempt::Again("the shard has not been placed yet".to_owned()) };
         let leads = |up: &Up| up.site.board.standing(shard).is_some_and(|standing| standing.role == Role::Leader);
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
-            return Attempt::Again("nobody leads it".to_owned());
+            return Attempt::Again("the shard has no leader".to_owned());
         };
         let others: Vec<NodeId> =
             placement.replicas.keys().copied().filter(|node| *node != leader.site.env.node).collect();
-        let Some(to) = counted(&others, pick) else { return Attempt::Refused("it has no other replica".to_owned()) };
+        let Some(to) = counted(&others, pick) else { return Attempt::Refused("the shard has no other replica".to_owned()) };
         let replica = leader.site.board.replica(shard);
         if replica.is_some_and(|replica| replica.cast(ReplicaMessage::Transfer(to)).is_ok()) {
             Attempt::Done
         } else {
-            Attempt::Again("it is not there".to_owned())
+            Attempt::Again("the leader's replica is not running".to_owned())
         }
     }
 }
@@ -263,16 +262,16 @@ fn belongs(up: &Up) -> bool {
     up.site.board.cluster().borrow().identity().is_some()
 }
 
-/// One of several, counted round.
+/// Returns the node at index `pick`, modulo the number of nodes.
 fn counted(nodes: &[NodeId], pick: u64) -> Option<NodeId> {
-    let count = u64::try_from(nodes.len()).expect("a handful");
-    let at = usize::try_from(pick.checked_rem(count)?).expect("a handful");
+    let count = u64::try_from(nodes.len()).expect("the node count is small");
+    let at = usize::try_from(pick.checked_rem(count)?).expect("the node count is small");
     Some(nodes[at])
 }
 
-/// The command that moves one replica of a shard to a node that has none.
+/// Returns the command that moves a replica of a shard to a node that has none.
 fn requested(cluster: &Cluster, shard: ShardId, pick: u64) -> Result<Command, Attempt> {
-    let placement = cluster.placement(shard).ok_or_else(|| Attempt::Again("it has no place yet".to_owned()))?;
+    let placement = cluster.placement(shard).ok_or_else(|| Attempt::Again("the shard has not been placed yet".to_owned()))?;
     let from: Vec<NodeId> = placement.replicas.keys().copied().collect();
     let able = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let to: Vec<NodeId> = able.map(|(node, _)| *node).filter(|node| !placement.replicas.contains_key(node)).collect();
@@ -284,6 +283,6 @@ fn requested(cluster: &Cluster, shard: ShardId, pick: u64) -> Result<Command, At
             why: MoveReason::Requested,
             expects: cluster.shards().epoch,
         }),
-        (Some(_) | None, Some(_) | None) => Err(Attempt::Again("no node could have it".to_owned())),
+        (Some(_) | None, Some(_) | None) => Err(Attempt::Again("no node can take the replica".to_owned())),
     }
 }

@@ -1,4 +1,4 @@
-//! What came of playing a case: what a child prints with `--json` and its parent reads, and the playing itself.
+//! Runs a case in the current process, and defines the result that a child prints with `--json` for its parent.
 
 use std::path::Path;
 use std::thread;
@@ -10,36 +10,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::trace_file::TraceFile;
 
-/// Stack of the thread that the world runs on: a debug build nests deeply.
+/// Stack size of the simulation thread. Debug builds need a deep stack.
 const STACK_BYTES: usize = 64 << 20;
 
 /// A case and its report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// What was played.
     pub(crate) case: Case,
-    /// What came of it.
     pub(crate) report: Report,
-    /// Draws from the process instead of a stream of the world.
+    /// Number of `getrandom` calls that bypassed the simulation's random streams.
     pub(crate) random_calls: u64,
-    /// Readings of the process's clocks instead of the world's.
+    /// Number of clock reads that bypassed the simulation's clocks.
     pub(crate) clock_calls: u64,
 }
 
-/// Plays a case in this process, which was frozen and has played none. The trace goes to a file if one is named.
+/// Runs a case, optionally writing its trace to a file. The process must be frozen and must not have run another case.
 ///
 /// # Errors
-/// The shim does not take effect, or the trace cannot be written. A world that panics is a violation, not an error.
+/// Fails if the shim is not active or the trace cannot be written. A panic in the simulation is reported as a violation instead.
 pub(crate) fn play(case: Case, trace: Option<&Path>) -> Result<Outcome> {
-    ensure!(millpond_shim::takes_effect(), "clocks and randomness of this process are not the shim's");
+    ensure!(millpond_shim::takes_effect(), "the shim does not control this process's clocks and randomness");
     let trace = trace.map(TraceFile::create).transpose()?;
     millpond_shim::freeze(case.seed);
-    // A thread of its own draws the keys of its hash maps from the seed, and has room.
+    // A new thread gets its hash map keys from the seed, and can have a larger stack.
     let (playing, writer) = (case.clone(), trace.as_ref().map(TraceFile::writer));
     let world = thread::Builder::new().name("world".to_owned()).stack_size(STACK_BYTES);
     let played = world.spawn(move || world::run(&playing, writer.map(|writer| Box::new(writer) as _)));
-    let report = played.context("starting the world's thread")?.join().unwrap_or_else(|panic| {
-        let violations = vec![format!("the world itself panicked: {}", world::words_of(&*panic))];
+    let report = played.context("starting the simulation thread")?.join().unwrap_or_else(|panic| {
+        let violations = vec![format!("the simulation panicked: {}", world::words_of(&*panic))];
         Report { violations, ..Report::default() }
     });
     let calls = millpond_shim::calls();

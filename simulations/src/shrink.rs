@@ -1,40 +1,34 @@
-//! The smallest case that still fails: fewest faults and operations first, then less time, then fewer clients. It does not know how a
-//! case is run, nor what failing is: it hands out candidates and is told which of them fails.
+//! Minimizes a failing case: first its faults and operations, then its duration, then its clients. The caller runs the candidates and
+//! decides which of them fail.
 
 use crate::case::Case;
 
-/// Least time for which clients write; less shows nothing.
+/// Minimum duration of the write phase. Shorter runs exercise nothing useful.
 const BUSY_MS_MIN: u64 = 1_000;
-/// Steps in which the time is tried shorter.
+/// Number of shorter durations to try.
 const BUSY_STEPS: u64 = 8;
 
-/// Tries candidates, the first one first, and says which is the first that fails; none where all hold.
+/// Runs candidate cases for the shrinker.
 pub trait Tries {
-    /// Why trying itself went wrong.
+    /// A failure to run the candidates.
     type Error;
 
-    /// The position of the first that fails.
-    ///
-    /// # Errors
-    /// None of the candidates could be judged.
+    /// Returns the index of the first candidate that fails, or `None` if all pass.
     fn first_failing(&mut self, candidates: &[Case]) -> Result<Option<usize>, Self::Error>;
 }
 
-/// A shrunk case.
+/// The result of shrinking.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Shrunk {
-    /// It fails.
+    /// The smallest failing case found.
     pub case: Case,
-    /// Whether no step makes it smaller; otherwise the attempts were spent.
+    /// True if no step can shrink the case further, false if the attempts ran out.
     pub least: bool,
-    /// Candidates handed out.
+    /// Number of candidates tried.
     pub attempts: u32,
 }
 
-/// Shrinks a case that fails, with at most so many candidates.
-///
-/// # Errors
-/// As [`Tries`] does.
+/// Shrinks a failing case, trying at most `attempts_max` candidates.
 pub fn shrink<T: Tries>(case: Case, attempts_max: u32, tries: &mut T) -> Result<Shrunk, T::Error> {
     let mut shrinking = Shrinking { case, attempts: 0, attempts_max, tries };
     loop {
@@ -57,7 +51,7 @@ struct Shrinking<'a, T> {
 }
 
 impl<T: Tries> Shrinking<'_, T> {
-    /// Takes the first candidate that fails, as far as attempts are left. Its position, if one does.
+    /// Adopts the first failing candidate and returns its index. Tries only as many candidates as there are attempts left.
     fn take(&mut self, mut candidates: Vec<Case>) -> Result<Option<usize>, T::Error> {
         let left = self.attempts_max - self.attempts;
         candidates.truncate(usize::try_from(left).unwrap_or(usize::MAX));
@@ -73,7 +67,7 @@ impl<T: Tries> Shrinking<'_, T> {
         Ok(found)
     }
 
-    /// Delta debugging: leaves out ever smaller runs of faults and operations, until none can be left out.
+    /// Delta debugging: removes ever smaller ranges of faults and operations until none can be removed.
     fn fewer_faults(&mut self) -> Result<(), T::Error> {
         let mut parts = 1;
         loop {
@@ -92,7 +86,7 @@ impl<T: Tries> Shrinking<'_, T> {
         Ok(())
     }
 
-    /// Without some of the faults, which are counted first, and of the operations.
+    /// Returns the case without the items in `from..to`, where faults are numbered before operations.
     fn without(&self, from: usize, to: usize) -> Case {
         let mut case = self.case.clone();
         let faults = case.faults.len();
@@ -101,7 +95,7 @@ impl<T: Tries> Shrinking<'_, T> {
         case
     }
 
-    /// The shortest time that still fails, of a few; never so short that anything would be left out.
+    /// Tries a few shorter durations, none of which cuts off a fault or operation.
     fn less_time(&mut self) -> Result<(), T::Error> {
         let times = self.case.faults.iter().map(|timed| timed.at_ms);
         let times = times.chain(self.case.operations.iter().map(|planned| planned.at_ms));
@@ -144,7 +138,7 @@ mod tests {
     use crate::case::{Operation, Planned, Timed};
     use crate::draw;
 
-    /// Fails as a predicate says, and counts.
+    /// Fails the candidates that match a predicate, and counts the attempts.
     struct Judge<F>(F, u32);
 
     impl<F: Fn(&Case) -> bool> Tries for Judge<F> {
@@ -166,7 +160,7 @@ mod tests {
         shrunk
     }
 
-    /// A drawn case with many faults, each at another time.
+    /// Returns a generated case with many faults at distinct times.
     fn crowded() -> Case {
         let mut case = (0..).map(|seed| draw::draw(seed, 3)).find(|case| case.faults.len() >= 12).unwrap();
         case.knobs.clients = 4;
@@ -179,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_two_faults_that_matter_are_left_and_the_rest_is_as_small_as_it_can_be() {
+    fn shrinking_keeps_only_the_two_required_faults() {
         let case = crowded();
         let (first, second) = (case.faults[2].clone(), case.faults[9].clone());
         let fails =
@@ -191,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_do_not_matter_are_left_out_as_faults_are() {
+    fn shrinking_removes_irrelevant_operations() {
         let operations = (1..=6).map(|node| Planned { at_ms: node * 3_000, operation: Operation::Drain { node } });
         let case = Case { operations: operations.collect(), ..crowded() };
         let (fault, operation) = (case.faults[7].clone(), case.operations[4]);
@@ -201,21 +195,21 @@ mod tests {
     }
 
     #[test]
-    fn a_case_that_fails_by_itself_is_left_without_faults() {
+    fn a_case_that_always_fails_shrinks_to_no_faults() {
         let found = shrunk(&crowded(), 500, |_| true);
         assert_eq!((found.case.faults.len(), found.case.busy_ms, found.case.knobs.clients), (0, BUSY_MS_MIN, 1));
         assert!(found.least && found.attempts < 10, "{} attempts", found.attempts);
     }
 
     #[test]
-    fn a_case_in_which_everything_matters_stays_as_it_is() {
+    fn a_minimal_case_is_unchanged() {
         let case = crowded();
         let found = shrunk(&case, 500, |candidate| *candidate == case);
         assert_eq!((found.case, found.least), (case, true));
     }
 
     #[test]
-    fn attempts_are_bounded_and_what_was_found_until_then_is_kept() {
+    fn shrinking_stops_at_the_attempt_limit_and_keeps_its_progress() {
         let case = crowded();
         let last = case.faults.last().unwrap().clone();
         let mut fewest = usize::MAX;
@@ -230,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_that_are_needed_in_number_are_brought_down_to_that_number() {
+    fn shrinking_keeps_the_minimum_required_number_of_faults() {
         let found = shrunk(&crowded(), 500, |case: &Case| case.faults.len() >= 3);
         assert_eq!(found.case.faults.len(), 3);
     }

@@ -1,6 +1,6 @@
-//! What happened in a run, line by line: the same case gives the same lines, byte for byte. Of all lines it keeps a
-//! digest, of the last ones their text. Nothing in a line may come from the machine: no actor id, no address, no time
-//! but the virtual one.
+//! The event trace of a run. It keeps a digest of all lines and the text of the last ones.
+//!
+//! The same case must produce a byte-identical trace, so lines must not contain actor ids, memory addresses or real time.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -11,7 +11,6 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::case::TAIL_LINES;
 
-/// The lines of one run.
 pub struct Trace {
     start: Instant,
     lines: Mutex<Lines>,
@@ -24,18 +23,18 @@ struct Lines {
     out: Option<Box<dyn Write + Send>>,
 }
 
-/// What is left of a trace at the end.
+/// The summary of a finished trace.
 pub struct Ended {
     /// The digest of all lines.
     pub digest: u64,
-    /// How many there were.
+    /// The number of lines.
     pub count: u64,
-    /// The last ones.
+    /// The last lines.
     pub tail: Vec<String>,
 }
 
 impl Trace {
-    /// A trace that begins now, and writes its lines to `out` as well.
+    /// Starts a trace. Lines are also written to `out`, if given.
     pub fn new(out: Option<Box<dyn Write + Send>>) -> Self {
         let lines = Lines { digest: Xxh3::new(), count: 0, tail: VecDeque::new(), out };
         Self { start: Instant::now(), lines: Mutex::new(lines) }
@@ -46,7 +45,7 @@ impl Trace {
         self.start.elapsed()
     }
 
-    /// One more line.
+    /// Appends a line, prefixed with the virtual time.
     pub fn line(&self, what: impl std::fmt::Display) {
         let at = self.elapsed();
         let line = format!("{:>3}.{:06} {what}", at.as_secs(), at.subsec_micros());
@@ -55,7 +54,7 @@ impl Trace {
         lines.digest.update(b"\n");
         lines.count += 1;
         if let Some(out) = &mut lines.out {
-            // A trace that cannot be written is missed by whoever compares it.
+            // Write errors are ignored here. They surface when the trace file is used.
             let _ = writeln!(out, "{line}");
         }
         if lines.tail.len() == TAIL_LINES {
@@ -64,7 +63,7 @@ impl Trace {
         lines.tail.push_back(line);
     }
 
-    /// The end of the run.
+    /// Flushes the output and returns the summary.
     pub fn end(&self) -> Ended {
         let mut lines = self.lines();
         if let Some(out) = &mut lines.out {

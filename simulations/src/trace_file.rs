@@ -1,5 +1,5 @@
-//! The file a trace is written to, by a world that is handed a writer and keeps it. Whatever fails is remembered until
-//! the end, so that a trace that is not whole is never taken for one.
+//! Writes a trace to a file. The simulation owns the writer, so write errors are saved and returned at the end. This prevents an incomplete
+//! trace from being mistaken for a complete one.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use anyhow::{Context as _, Result};
 
-/// A trace on its way to a file.
 #[derive(Clone, Debug)]
 pub(crate) struct TraceFile {
     path: PathBuf,
@@ -22,19 +21,18 @@ struct State {
 }
 
 impl TraceFile {
-    /// An empty file.
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
         let state = State { file: BufWriter::new(file), failed: None };
         Ok(Self { path: path.to_owned(), state: Arc::new(Mutex::new(state)) })
     }
 
-    /// What the world is handed. It never fails for it: what goes wrong is told at the end.
+    /// Returns a writer that never fails. Errors are returned by [`TraceFile::finish`].
     pub(crate) fn writer(&self) -> TraceWriter {
         TraceWriter(self.clone())
     }
 
-    /// Ends the trace.
+    /// Flushes the file and returns the first error, if any.
     pub(crate) fn finish(self) -> Result<()> {
         let mut state = self.state();
         let failed = state.failed.take().or_else(|| state.file.flush().err());
@@ -46,7 +44,7 @@ impl TraceFile {
     }
 }
 
-/// The world's end of a [`TraceFile`].
+/// The write handle of a [`TraceFile`].
 #[derive(Debug)]
 pub(crate) struct TraceWriter(TraceFile);
 
@@ -59,7 +57,7 @@ impl Write for TraceWriter {
         Ok(bytes.len())
     }
 
-    /// Left to the end: a trace is read when its run is over.
+    /// Does nothing, because a trace is only read after its run has finished.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -70,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_is_whole_once_it_is_finished() {
+    fn finish_flushes_the_whole_trace() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("trace");
         let trace = TraceFile::create(&path).unwrap();
@@ -82,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_without_room_is_told_at_the_end() {
+    fn finish_reports_a_full_disk() {
         let trace = TraceFile::create(Path::new("/dev/full")).unwrap();
         writeln!(trace.writer(), "one").unwrap();
         let error = format!("{:#}", trace.finish().unwrap_err());

@@ -1,9 +1,8 @@
-//! The log of one node against its model, on a disk that loses, cuts short, tears and flips.
+//! Tests one WAL against a model, on a disk with lost, truncated and torn writes and bit flips.
 //!
-//! The oracle: whatever happens, an opened log holds exactly what was flushed, followed by some prefix of what was
-//! appended since, and nothing else. What it showed once after opening, it shows after every later crash. A flipped bit
-//! is refused with the name of its file, unless it lies in the last group, which is then cut as a torn one, or where
-//! nothing is live.
+//! After any crash, the WAL must contain exactly the flushed data followed by a prefix of the later appends. Data that was recovered once
+//! must survive every later crash. A bit flip must cause an error that names the file, unless it hits dead data or the last group commit,
+//! which is then truncated like a torn write.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -21,31 +20,30 @@ use millpond::storage::wal::{LogOp, Wal, WalOptions};
 
 use crate::model::{Model, Owner, Step, describe, last, steps};
 
-/// Steps of one seed.
+/// Default number of steps per seed.
 pub const STEPS: u32 = 300;
-/// Openings of one recovery that may fail before one is left alone.
+/// Limit on the number of crashes injected into one recovery.
 const OPENINGS_FAULTY_MAX: u64 = 4;
 
-/// What happened in a run.
+/// Event counts of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Groups flushed.
+    /// Group commits flushed.
     pub flushes: u64,
     /// Crashes and kills.
     pub crashes: u64,
-    /// Crashes while the log was opened.
+    /// Crashes while opening the WAL.
     pub crashes_in_recovery: u64,
-    /// Torn tails cut.
+    /// Torn tails truncated.
     pub cuts: u64,
-    /// Failed syncs.
     pub syncs_failed: u64,
     /// Bits flipped.
     pub flips: u64,
-    /// Flipped bits refused.
+    /// Bit flips detected.
     pub refused: u64,
-    /// Changes refused because the disk was full.
+    /// Writes rejected because the disk was full.
     pub full: u64,
-    /// Segments recycled.
+    /// WAL files recycled.
     pub recycled: u64,
 }
 
@@ -66,7 +64,7 @@ impl AddAssign for Summary {
 /// Runs one seed.
 ///
 /// # Errors
-/// What the log did that it must not, and at which step.
+/// Returns the first invariant violation and the step at which it occurred.
 pub fn run(seed: u64, steps: u32) -> Result<Summary> {
     let mut world = World::new(seed)?;
     for at in 0..steps {
@@ -76,7 +74,7 @@ pub fn run(seed: u64, steps: u32) -> Result<Summary> {
     Ok(world.summary)
 }
 
-/// A state, and what was appended on top of it.
+/// A durable state and the steps appended since.
 #[derive(Debug, Default)]
 struct Story {
     base: Model,
@@ -84,7 +82,7 @@ struct Story {
 }
 
 impl Story {
-    /// The longest prefix of the steps that leads to what was found.
+    /// Returns the model for the longest prefix of the steps that produces `found`.
     fn matching(&self, found: &BTreeMap<Owner, Recovered>) -> Option<Model> {
         let mut model = self.base.clone();
         let mut matching = (model.as_loaded() == *found).then(|| model.clone());
@@ -109,9 +107,8 @@ struct World {
     disk: LossyDisk,
     options: WalOptions,
     wal: Option<Wal>,
-    /// What is durable, and what was appended since.
     story: Story,
-    /// What was durable before the last flush, and that flush: a damaged last group may be cut.
+    /// The state before the last flush and the steps of that flush, which recovery may truncate if they are corrupted.
     last_group: Story,
     term: u64,
     summary: Summary,
@@ -174,7 +171,7 @@ impl World {
     }
 
     fn wal(&mut self) -> &mut Wal {
-        self.wal.as_mut().expect("open between steps")
+        self.wal.as_mut().expect("the WAL is open between steps")
     }
 
     fn change(&mut self) -> Result<()> {
@@ -227,7 +224,8 @@ impl World {
         let count = self.draws.below(5).max(u64::from(truncate_from.is_none() && end != last(log).0));
         let entries: Vec<Entry> = (end + 1..=end + count).map(|index| self.entry(Index(index))).collect();
         let vote = Some(ReplicaId(self.draws.below(3))).filter(|replica| replica.0 != 0);
-        // Not ahead of the entries before: a commit that loading takes back would hide which hard state was found.
+        // Keep the commit index within the earlier entries. If recovery clamped it, the check could not tell which hard state was
+        // recovered.
         let commit = Index(trimmed + self.draws.below(end - trimmed + 1));
         let state = HardState { term: Term(self.term), vote, commit };
         LogOp::Append { truncate_from, entries, hard_state: (self.draws.below(2) == 0).then_some(state) }
@@ -272,15 +270,15 @@ impl World {
         }
     }
 
-    /// A call failed: with reason, and for ever if it is fatal.
+    /// Handles a failed call. It must be a full disk or an I/O error, and an I/O error must poison the WAL.
     fn failed(&mut self, error: StorageError) -> Result<()> {
         if let StorageError::Full { .. } = error {
             self.summary.full += 1;
             return Ok(());
         }
-        ensure!(matches!(error, StorageError::Io { .. }), "unexpected: {error}");
+        ensure!(matches!(error, StorageError::Io { .. }), "unexpected error: {error}");
         let again = self.wal().flush();
-        ensure!(matches!(again, Err(StorageError::Poisoned)), "after {error} a flush gave {again:?}");
+        ensure!(matches!(again, Err(StorageError::Poisoned)), "the WAL should be poisoned after {error}, but a flush returned {again:?}");
         self.summary.syncs_failed += 1;
         self.crash(true)
     }
@@ -295,12 +293,12 @@ impl World {
                 Err(StorageError::Io { .. }) => return self.crash(true),
                 Err(error) => bail!("reading {owner:?}: {error}"),
             };
-            ensure!(read == log.entries, "{owner:?} does not read what was flushed");
+            ensure!(read == log.entries, "the entries read for {owner:?} differ from those flushed");
         }
         Ok(())
     }
 
-    /// The process or the machine stops; the log is opened again.
+    /// Simulates a process kill or power loss, and reopens the WAL.
     fn crash(&mut self, faulty: bool) -> Result<()> {
         self.summary.crashes += 1;
         self.stop();
@@ -330,7 +328,7 @@ impl World {
         Arc::new(self.disk.clone())
     }
 
-    /// Opens the log and judges what it holds.
+    /// Opens the WAL and checks its contents against the model.
     fn open(&mut self) -> Result<()> {
         let found = match self.try_open() {
             Err(StorageError::Full { .. }) => {
@@ -343,9 +341,7 @@ impl World {
         let Some(base) = matching else {
             let (base, steps) = (describe(&self.story.base.as_loaded()), &self.story.steps);
             bail!(
-                "opened with {}
-which was never written; flushed were {base}
-then came {steps:?}",
+                "recovered a state that was never written: {}\nflushed state: {base}\nunflushed steps: {steps:?}",
                 describe(&found)
             )
         };
@@ -363,7 +359,7 @@ then came {steps:?}",
         found
     }
 
-    /// A bit of some segment turns over while the process is down.
+    /// Flips a bit in a WAL file while the process is down.
     fn flip(&mut self) -> Result<()> {
         match self.wal().flush() {
             Ok(flushed) if flushed.syncs > 0 => self.flushed(),
@@ -384,7 +380,8 @@ then came {steps:?}",
                 let Some(base) = self.last_group.matching(&found) else {
                     let (base, steps) = (describe(&self.last_group.base.as_loaded()), &self.last_group.steps);
                     let found = describe(&found);
-                    bail!("the flip at {offset} of {path} went unnoticed: {found}\nwas {base}\nthen came {steps:?}")
+                    bail!("the bit flip at offset {offset} of {path} was not detected: {found}\nearlier state: {base}\nlater steps: \
+                     {steps:?}")
                 };
                 self.story = Story { base, steps: Vec::new() };
                 self.last_group = Story { base: self.story.base.clone(), steps: Vec::new() };
@@ -398,17 +395,17 @@ then came {steps:?}",
                 let named =
                     matches!(&error, StorageError::Damaged { file, offset: at, .. } if *file == path && *at <= offset);
                 let missing = matches!(error, StorageError::Missing { .. });
-                ensure!((named || missing) && error.class() == Class::Fatal, "{path} was flipped at {offset}: {error}");
+                ensure!((named || missing) && error.class() == Class::Fatal, "wrong error for a bit flip at offset {offset} of {path}: {error}");
                 self.summary.refused += 1;
                 self.mend(&path, offset, bit)
             }
         }
     }
 
-    /// The bit turns back; all must be there.
+    /// Reverts the bit flip and checks that all data is recovered.
     fn mend(&mut self, path: &str, offset: u64, bit: u8) -> Result<()> {
         self.disk.kill();
         self.disk.flip_bit(path, offset, bit);
-        self.open().context("after the bit was turned back")
+        self.open().context("after reverting the bit flip")
     }
 }

@@ -1,6 +1,7 @@
-//! What clients do to the simulated cluster: they write, and write again what was not answered; they read by offset,
-//! search, count, ask and follow tails. Everything goes into the history, which is judged when all is over; only what an
-//! answer says of a record that was sent, or must say of all, is held against the book at once.
+//! The simulated clients. They write with retries, read by offset, search, count, query and tail.
+//!
+//! All calls are recorded in the history, which is checked at the end of the run. The contents of a response are checked immediately
+//! against the records that were sent.
 
 mod asker;
 mod book;
@@ -44,21 +45,21 @@ use line::{Fields, Format};
 pub(crate) use senders::CROWDED;
 use senders::{Kind, Ledger, Sender, Shown, UNREADABLE};
 
-/// Clients that follow tails.
+/// Number of clients that run unfiltered tails.
 const FOLLOWERS: u32 = 2;
-/// Records of one request.
+/// Maximum records per request.
 const RECORDS_MAX: u64 = 12;
-/// The wait before a request is sent again.
+/// Delay before retrying a request.
 const AGAIN: Duration = Duration::from_millis(200);
-/// Of so many reads by offset one is of the whole shard. The others begin a little before where the shard ended when it was
-/// last read: what lies before is held against the content in the end, and reading it each time took most of a run.
+/// One in this many reads covers the whole shard. The others start shortly before the last known end offset, because full reads would
+/// dominate the run time and the final content check covers the earlier records.
 const WHOLE_EVERY: u64 = 8;
-/// How far before.
+/// How many records before the last known end offset a partial read starts.
 const READ_AGAIN: u64 = 100;
-/// Times of records are whole milliseconds, so that some are the same.
+/// Record timestamps are whole milliseconds, so that some of them collide.
 const MILLISECOND: i64 = 1_000_000;
 
-/// What all clients share.
+/// State shared by all clients.
 pub struct Workload {
     nodes: Vec<Arc<Node>>,
     knobs: Knobs,
@@ -66,17 +67,16 @@ pub struct Workload {
     history: Mutex<History>,
     book: Mutex<Book>,
     ledger: Mutex<Ledger>,
-    /// Tails of some records only.
+    /// Filtered tails.
     followed: Mutex<Vec<Followed>>,
     ids: AtomicU64,
-    /// Turned when faults are over: clients finish what they have begun.
+    /// Set when fault injection ends. Clients then finish their current operation and stop.
     ending: AtomicBool,
-    /// Clients that have not ended.
+    /// Names of the clients that are still running.
     open: Mutex<BTreeSet<String>>,
 }
 
 impl Workload {
-    /// A workload on these nodes.
     pub fn new(nodes: Vec<Arc<Node>>, knobs: Knobs, observed: Arc<Observed>) -> Arc<Self> {
         Arc::new(Self {
             nodes,
@@ -92,7 +92,6 @@ impl Workload {
         })
     }
 
-    /// The history, for whoever adds to it or judges it.
     pub fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -101,7 +100,7 @@ impl Workload {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The book of what was sent. It is held for no longer than nothing is waited for.
+    /// Locks the registry of sent records. The guard must not be held across an await.
     fn book(&self) -> MutexGuard<'_, Book> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -110,7 +109,7 @@ impl Workload {
         self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks what the senders on the stream protocols were told against what the shards hold at the end.
+    /// Checks the stream protocol senders' acknowledgements against the final shard contents.
     pub fn check_senders(&self, content: &BTreeMap<ShardId, Vec<Held>>) {
         // The history reports a shard that could not be read.
         if content.len() == self.knobs.shards as usize {
@@ -119,13 +118,12 @@ impl Workload {
         }
     }
 
-    /// The true time, in nanoseconds since the Unix epoch.
+    /// Returns the true time, in nanoseconds since the Unix epoch.
     fn now(&self) -> i64 {
         EPOCH + i64::try_from(self.observed.trace.elapsed().as_nanos()).unwrap_or(0)
     }
 
-    /// Starts every client, each with a random stream of its own. Those that ask in LogQL draw from `asking`, so that the
-    /// others do the same without them.
+    /// Starts all clients, each with its own random stream. The LogQL clients use `asking`, so disabling them does not change the others.
     pub(crate) fn start(self: &Arc<Self>, seed: u64, asking: Dice, mut bearing: Dice, mut sending: Dice) {
         let mut seeds = Draws::new(seed);
         for client in 0..u64::from(self.knobs.clients) {
@@ -174,7 +172,7 @@ impl Workload {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Faults are over: clients end after what they have begun.
+    /// Tells the clients to stop after their current operation.
     pub fn finish(&self) {
         self.ending.store(true, Ordering::Relaxed);
     }
@@ -183,12 +181,12 @@ impl Workload {
         self.ending.load(Ordering::Relaxed)
     }
 
-    /// A client that has not ended.
+    /// Returns the name of a client that is still running, if any.
     pub fn waiting(&self) -> Option<String> {
         self.clients().first().cloned()
     }
 
-    /// A node that runs or did, also one that waits outside the cluster.
+    /// Returns a random node that has been started. It may be down or not be a member.
     fn any_node(&self, draws: &mut Draws) -> Arc<Node> {
         let on = self.nodes_on();
         let at = usize::try_from(draws.below(on.len() as u64)).expect("few nodes");
@@ -203,19 +201,19 @@ impl Workload {
         Duration::from_millis(draws.below(2 * self.knobs.pause_ms) + 1)
     }
 
-    /// The id and the digest of a line that came back; a line that nobody sent is a broken promise.
+    /// Returns the id and digest of a returned line. Reports a violation if the line was never sent.
     pub fn judge_line(&self, line: &str) -> Option<(u64, u64)> {
         match line::id(line) {
             Some(id) => Some((id, xxh3_64(line.as_bytes()))),
             None => {
-                self.observed.violation(format_args!("damage: a line was served that nobody sent: {line:?}"));
+                self.observed.violation(format_args!("damage: a node returned a line that was never sent: {line:?}"));
                 None
             }
         }
     }
 }
 
-/// One request as it is sent, each time.
+/// A push request, reused unchanged for retries.
 struct Push {
     uri: &'static str,
     kind: &'static str,
@@ -224,7 +222,7 @@ struct Push {
     sent: Vec<Sent>,
 }
 
-/// A record as it is sent.
+/// A generated record.
 struct Made {
     stream: u64,
     trace: Option<&'static str>,
@@ -247,11 +245,11 @@ impl Writer {
             self.push().await;
             sleep(self.workload.pause(&mut self.draws)).await;
         }
-        // Writes resume once everything is healed: one more, which must be stored.
+        // Writes must work again after healing, so this last request must succeed.
         self.push().await;
     }
 
-    /// Sends one request until it is stored, refused, or given up.
+    /// Retries one request until it is stored, rejected or abandoned.
     async fn push(&mut self) {
         let push = self.request();
         let workload = Arc::clone(&self.workload);
@@ -261,20 +259,20 @@ impl Writer {
         let outcome = loop {
             match self.attempt(&push).await {
                 Some(Answer { status, .. }) if status.is_success() => break Outcome::Stored,
-                // Clients drop what is refused for good.
+                // Real clients drop data that is rejected permanently.
                 Some(Answer { status: StatusCode::BAD_REQUEST, body, .. }) => {
                     let why = String::from_utf8_lossy(&body);
                     workload
                         .observed
-                        .violation(format_args!("refused: a good record of client {}: {why}", self.client));
+                        .violation(format_args!("refused: a valid record of client {} was rejected: {why}", self.client));
                     break Outcome::Maybe;
                 }
-                // Not certainly nothing: a part of the records may have been taken.
+                // Some of the records may have been stored.
                 Some(Answer { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => break Outcome::Maybe,
                 Some(_) | None => workload.observed.saw("append refused or unanswered"),
             }
             attempts += 1;
-            // Syslog has no key: what is sent again is stored again.
+            // Syslog has no idempotency key, so a retry would store duplicates.
             if attempts >= patience && !workload.is_ending() || self.dialect() == Some(Dialect::Syslog) {
                 break Outcome::Maybe;
             }
@@ -386,13 +384,13 @@ fn ndjson(made: &[Made]) -> Bytes {
     body.into()
 }
 
-/// Reads by offset, searches and counts.
+/// A client that reads by offset, searches and counts.
 struct Reader {
     workload: Arc<Workload>,
     draws: Draws,
-    /// Reads by offset so far.
+    /// Number of reads by offset so far.
     reads: u64,
-    /// Where each shard ended when it was last read.
+    /// The end offset of each shard at its last read.
     ends: BTreeMap<ShardId, u64>,
 }
 
@@ -413,7 +411,7 @@ impl Reader {
         ShardId(u32::try_from(self.draws.below(u64::from(self.workload.knobs.shards))).expect("few shards"))
     }
 
-    /// Where the next read of a shard begins.
+    /// Returns the start offset for the next read of a shard.
     fn from(&mut self, shard: ShardId) -> u64 {
         self.reads += 1;
         let end = self.ends.get(&shard).filter(|_| !self.reads.is_multiple_of(WHOLE_EVERY));
@@ -473,7 +471,7 @@ impl Reader {
     }
 }
 
-/// A record as it is shown by offset, as far as it is judged.
+/// The checked fields of a record in a read-by-offset response.
 #[derive(Deserialize)]
 struct ByOffset<'a> {
     offset: u64,
@@ -485,11 +483,11 @@ struct ByOffset<'a> {
     line: Cow<'a, str>,
 }
 
-/// The fields that keep a time which a node has replaced.
+/// Metadata fields that preserve a timestamp that the node replaced.
 #[derive(Default, Deserialize)]
 struct Marks {
     original_timestamp: Option<String>,
-    /// An unreadable time in a GELF message keeps its own name.
+    /// GELF keeps an unparsable timestamp under its original field name.
     timestamp: Option<String>,
 }
 
@@ -497,7 +495,7 @@ fn range() -> String {
     format!("start={}&end={}", EPOCH - RANGE, EPOCH + RANGE)
 }
 
-/// The lines of an answer of streams; nothing where it says that it is partial, or is another kind.
+/// Returns the lines of a `streams` response, or `None` if the body is not one.
 fn streams_of(body: &[u8]) -> Option<Vec<String>> {
     let answer: Value = serde_json::from_slice(body).ok()?;
     let streams = answer.pointer("/data/result")?.as_array()?;
@@ -505,7 +503,7 @@ fn streams_of(body: &[u8]) -> Option<Vec<String>> {
     Some(values.filter_map(|value| Some(value.get(1)?.as_str()?.to_owned())).collect())
 }
 
-/// The one number of an answer; an empty vector counts nothing.
+/// Returns the value of a single-sample response. An empty vector counts as zero.
 fn number_of(body: &[u8]) -> Option<u64> {
     let answer: Value = serde_json::from_slice(body).ok()?;
     match answer.pointer("/data/result")?.as_array()?.first() {
@@ -515,8 +513,8 @@ fn number_of(body: &[u8]) -> Option<u64> {
 }
 
 impl Workload {
-    /// What a node shows of a shard from an offset on, to its end: offset, id and digest of each record, and the end of
-    /// the first page's view. Nothing where a page is refused; a gap is a broken promise.
+    /// Reads a shard from an offset to its end. Returns the offset, id and digest of each record, and the end offset that the first page
+    /// reported. Returns `None` if a request fails, and reports a violation for a gap in the offsets.
     pub async fn records(
         &self,
         node: &Node,
@@ -545,12 +543,12 @@ impl Workload {
         let mut records = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             let Ok(ByOffset { offset, timestamp, tenant, metadata, line }) = serde_json::from_str(line) else {
-                self.observed.violation(format_args!("offsets: {line:?} is no record"));
+                self.observed.violation(format_args!("offsets: {line:?} is not a valid record"));
                 break;
             };
             let expected = from + records.len() as u64;
             if offset != expected {
-                self.observed.violation(format_args!("offsets: {offset} came where {expected} was due"));
+                self.observed.violation(format_args!("offsets: got offset {offset}, expected {expected}"));
             }
             if tenant == SINGLE_TENANT {
                 records.extend(self.judge_line(&line).map(|(id, digest)| (offset, id, digest)));
@@ -562,7 +560,8 @@ impl Workload {
             }
             let shown = Shown { shard, offset: Offset(offset), timestamp, line: &line, has_original };
             match self.ledger().identify(shown) {
-                // The id stands for the line. Replicas must also agree on a time that a node chose.
+                // The id already identifies the line. Use the timestamp as the digest, because replicas must agree on one that a node
+                // assigned.
                 Ok(id) => records.push((offset, id, timestamp.cast_unsigned())),
                 Err(violation) => self.observed.violation(violation),
             }

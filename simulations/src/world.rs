@@ -1,7 +1,8 @@
-//! One run: a cluster of real nodes in one process, clients, faults, then calm, and the judgement of what was promised.
+//! Runs one simulation: starts a cluster of real nodes in this process, runs clients and faults, waits for convergence, and checks the
+//! invariants.
 //!
-//! Everything runs on one thread and one runtime whose time passes only when nobody has anything to do. Each thing that
-//! varies draws from a random stream of its own, so that leaving a fault out changes nothing else at its root.
+//! Everything runs on one thread, and virtual time only advances when all tasks are idle. Each source of randomness has its own stream, so
+//! removing a fault does not change the other random choices.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -38,28 +39,28 @@ use crate::operate::{self, Operators};
 use crate::trace::Trace;
 use crate::workload::Workload;
 
-/// Virtual time after the faults in which replicas converge and writes resume.
+/// Virtual time after the last fault within which replicas must converge and writes must resume.
 const CALM: Duration = Duration::from_secs(30);
-/// The same where replicas may have to move first, beside the time that a node may be gone.
+/// Like `CALM`, for cases in which replicas may have to move first. The rehoming delay is added to it.
 const CALM_MOVING: Duration = Duration::from_secs(60);
-/// Between two looks at whether they have.
+/// Interval between convergence checks.
 const LOOK: Duration = Duration::from_millis(100);
-/// Virtual time after which a node that was killed has no actor left.
+/// Virtual time within which all actors of a killed node must have stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// The seed of a random stream, by name.
+/// Derives the seed of a named random stream.
 fn stream(seed: u64, name: &str) -> u64 {
     xxh3_64_with_seed(name.as_bytes(), seed)
 }
 
-/// Runs one case in this process, which must not have run another before: ractor's registries are the process's own.
+/// Runs one case. Call this only once per process, because ractor's registries are global.
 pub fn run(case: &Case, trace: Option<Box<dyn Write + Send>>) -> Report {
     #[cfg(debug_assertions)]
     if let Some(mutant) = &case.mutant {
-        millpond::mutant::plant(mutant).expect("whoever made the case knows its mutant");
+        millpond::mutant::plant(mutant).expect("the mutant name was validated");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let runtime = runtime.expect("a runtime without threads or sockets starts");
+    let runtime = runtime.expect("a runtime without I/O or worker threads can be built");
     runtime.block_on(async {
         let observed = Arc::new(Observed::new(Trace::new(trace)));
         let listener = tracing::Dispatch::new(Listener(Arc::clone(&observed)));
@@ -76,10 +77,10 @@ pub fn run(case: &Case, trace: Option<Box<dyn Write + Send>>) -> Report {
     })
 }
 
-/// What a panic says.
+/// Returns the message of a panic payload.
 pub fn words_of(payload: &dyn std::any::Any) -> &str {
     let words = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
-    words.unwrap_or("a panic without words")
+    words.unwrap_or("panic without a message")
 }
 
 fn report(observed: &Observed) -> Report {
@@ -99,7 +100,7 @@ struct World {
     workload: Arc<Workload>,
     observed: Arc<Observed>,
     shards: u32,
-    /// How long after the last fault everything may take to be well again.
+    /// Time allowed for convergence after the last fault.
     patience: Duration,
     actors_before: usize,
 }
@@ -153,7 +154,7 @@ impl World {
         let busy = Duration::from_millis(case.busy_ms);
         let faults = play(Arc::clone(&self.victims), case);
         let operations = operate::play(Arc::clone(&self.operators), case);
-        // Faults are made to end before, and an operator who is not done asks no more: nothing happens in the calm.
+        // Faults are generated to end before this timeout, and unfinished operations are cancelled, so nothing disturbs convergence.
         let _ = tokio::time::timeout(busy, async { tokio::join!(faults, operations, sleep(busy)) }).await;
         self.calm().await;
         let content = self.compare().await;
@@ -174,9 +175,10 @@ impl World {
         self.stop().await;
     }
 
-    /// Nothing goes wrong any more: within its patience clients finish, replicas are where they should be, and agree.
+    /// Heals all faults, then waits until the clients have finished and the replicas are correctly placed and in sync. Reports a violation
+    /// on timeout.
     async fn calm(&self) {
-        self.observed.trace.line("calm");
+        self.observed.trace.line("healing all faults");
         self.victims.network.heal_all();
         self.victims.network.set_weather(self.victims.weather);
         for node in &self.nodes {
@@ -187,22 +189,22 @@ impl World {
         let calm = Instant::now();
         let mut settled = false;
         loop {
-            let waiting = || self.workload.waiting().map(|client| format!("{client} has not ended"));
+            let waiting = || self.workload.waiting().map(|client| format!("{client} is still running"));
             let (missing, patience) = match self.missing().or_else(waiting) {
                 Some(missing) => (Some(missing), self.patience),
-                // Files that somebody began to copy are held for so long.
+                // Files remain leased for this long after a snapshot transfer has started.
                 None => (self.left_behind(), self.patience + limits::TRANSFER_LEASE),
             };
             let settling = if settled { limits::INGEST_DEADLINE } else { Duration::ZERO };
             match missing {
                 None if settled => return,
                 None => {
-                    // What a client gave up may still be on its way in an ingester.
+                    // A request that its client abandoned may still be queued in an ingester.
                     sleep(limits::INGEST_DEADLINE).await;
                     settled = true;
                 }
                 Some(missing) if Instant::now() >= calm + patience + settling => {
-                    self.observed.violation(format_args!("calm: {patience:?} after the last fault {missing}"));
+                    self.observed.violation(format_args!("calm: not converged {patience:?} after the last fault: {missing}"));
                     return;
                 }
                 Some(_) => sleep(LOOK).await,
@@ -210,30 +212,30 @@ impl World {
         }
     }
 
-    /// Nodes that belong to the cluster and must be whole in the end.
+    /// Returns the members with uncorrupted disks, which must have complete data at the end.
     fn sound<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a Arc<Node>> {
         self.nodes.iter().filter(|node| membership::state(cluster, node).is_some() && !node.is_damaged())
     }
 
-    /// What keeps the cluster from being at rest.
+    /// Returns a reason why the cluster has not converged, if any.
     fn missing(&self) -> Option<String> {
         let runs = |node: &&Arc<Node>| node.is_lacking() && node.fate() == Fate::Lives && node.up().is_some();
         if let Some(node) = self.nodes.iter().chain(&self.victims.twins()).find(runs) {
-            return Some(format!("node {} goes on with a data folder that lacks what it held", node.id));
+            return Some(format!("node {} is running with a data directory that has lost data", node.id));
         }
         let cluster = membership::latest(&self.nodes);
         for node in self.sound(&cluster) {
             let Some(up) = node.up() else { return Some(format!("node {} is down", node.id)) };
             let (knows, latest) = (up.site.board.cluster().borrow().applied(), cluster.applied());
             if knows != latest {
-                return Some(format!("node {} knows the cluster as of {knows} and not of {latest}", node.id));
+                return Some(format!("node {} has applied metadata up to {knows}, but the latest is {latest}", node.id));
             }
         }
         let misplaced = membership::misplaced(&cluster, &self.nodes);
         misplaced.or_else(|| (0..self.shards).find_map(|shard| self.apart(&cluster, ShardId(shard))))
     }
 
-    /// Whether the replicas of a shard disagree.
+    /// Returns a reason why the replicas of a shard are not in sync, if any.
     fn apart(&self, cluster: &Cluster, shard: ShardId) -> Option<String> {
         let mut ends = Vec::new();
         for node in self.sound(cluster).filter(|node| membership::holds(cluster, node, shard)) {
@@ -244,15 +246,15 @@ impl World {
             let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id)).copied();
             if standing.replica != placed {
                 let runs = standing.replica;
-                return Some(format!("node {} runs replica {runs:?} of {shard}, placed is {placed:?}", node.id));
+                return Some(format!("node {} runs replica {runs:?} of {shard}, but the placement has {placed:?}", node.id));
             }
             ends.push((standing.next_offset, node.id, standing.role == Role::Leader));
         }
         let apart = ends.windows(2).any(|pair| pair[0].0 != pair[1].0);
-        apart.then(|| format!("replicas of {shard} end at {ends:?}"))
+        apart.then(|| format!("replicas of {shard} have different end offsets: {ends:?}"))
     }
 
-    /// What a node still has of a shard that is not placed there: a replica that runs, or files.
+    /// Finds a node that still has a running replica or files of a shard that is not placed on it.
     fn left_behind(&self) -> Option<String> {
         let cluster = membership::latest(&self.nodes);
         self.sound(&cluster).find_map(|node| {
@@ -263,11 +265,11 @@ impl World {
                 !membership::holds(&cluster, node, *shard)
                     && (runs || node.disk().paths(&folder).iter().any(|path| path.starts_with(&folder)))
             })?;
-            Some(format!("node {} has something of {strange}, which is not placed there", node.id))
+            Some(format!("node {} still has a replica or files of {strange}, which is not placed there", node.id))
         })
     }
 
-    /// Reads every replica whole, for the history to be judged by; of each shard the longest is given back.
+    /// Reads every replica in full and records it in the history. Returns the longest content of each shard.
     async fn compare(&self) -> BTreeMap<ShardId, Vec<Held>> {
         let cluster = membership::latest(&self.nodes);
         let mut content: BTreeMap<ShardId, Vec<Held>> = BTreeMap::new();
@@ -284,7 +286,7 @@ impl World {
         content
     }
 
-    /// Asks in LogQL, where nothing went wrong that an answer could only repeat.
+    /// Checks LogQL queries against the final content. Skipped after a violation, which the queries would only repeat.
     async fn ask(&self, case: &Case, content: &BTreeMap<ShardId, Vec<Held>>) {
         let cluster = membership::latest(&self.nodes);
         let nodes: Vec<Arc<Node>> = self.sound(&cluster).cloned().collect();
@@ -307,16 +309,16 @@ impl World {
                 return Some(records);
             }
             None if node.is_damaged() => self.observed.saw("damaged record refused"),
-            // It may have moved meanwhile, to even out what nodes hold.
+            // Rebalancing may have moved the replica in the meantime.
             None if !membership::holds(&membership::latest(&self.nodes), node, shard) => {}
             None => {
-                self.observed.violation(format_args!("read: node {} does not show its {shard} in the calm", node.id));
+                self.observed.violation(format_args!("read: node {} cannot read its replica of {shard} after convergence", node.id));
             }
         }
         None
     }
 
-    /// Ends every node; nothing of them is left.
+    /// Stops all nodes and checks that no actors remain.
     async fn stop(&self) {
         for node in self.nodes.iter().chain(&self.victims.twins()) {
             node.leave();
@@ -324,7 +326,7 @@ impl World {
         sleep(SETTLE).await;
         let left = ractor::registry::get_all_pids().len().saturating_sub(self.actors_before);
         if left > 0 {
-            self.observed.violation(format_args!("leak: {left} actors live after their nodes were killed"));
+            self.observed.violation(format_args!("leak: {left} actors are still running after their nodes were killed"));
         }
     }
 }
@@ -377,7 +379,7 @@ fn parts(case: &Case, id: u64, start: Instant) -> NodeParts {
     }
 }
 
-/// The usual knobs, but for when heads at rest are sealed and which segments are merged.
+/// Returns the default knobs, overridden by the idle sealing and compaction settings.
 fn merging(drawn: Option<&Merging>) -> NodeKnobs {
     let usual = NodeKnobs::default();
     drawn.map_or(usual, |drawn| NodeKnobs {
@@ -395,7 +397,7 @@ fn config(case: &Case, id: u64) -> Config {
          rehome_after = \"{}ms\"\nrebalance = {}\n",
         case.knobs.shards, membership.rehome_after_ms, membership.rebalance
     );
-    // A node that joins later knows those that it can ask, and itself.
+    // A spare node's cluster file lists the initial nodes and itself.
     let others = (1..=case.nodes).filter(|node| *node != id);
     for node in others.chain([id]) {
         text.push_str(&format!(
@@ -407,13 +409,13 @@ fn config(case: &Case, id: u64) -> Config {
             text.push_str(&format!("zone = \"zone-{zone}\"\n"));
         }
     }
-    let cluster = ClusterFile::parse(&text, "cluster.toml").expect("the simulation's cluster file keeps the rules");
+    let cluster = ClusterFile::parse(&text, "cluster.toml").expect("the generated cluster file is valid");
     let node = format!("cluster = \"cluster.toml\"\nid = {id}\nfault_injection = true\n");
-    let node = NodeFile::parse(&node, "node.toml").expect("the simulation's node file keeps the rules");
-    let mut config = node.resolve("node.toml", Some((cluster, "cluster.toml"))).expect("and both together do");
-    // Smaller than an operator may choose, so that a short run seals often.
+    let node = NodeFile::parse(&node, "node.toml").expect("the generated node file is valid");
+    let mut config = node.resolve("node.toml", Some((cluster, "cluster.toml"))).expect("the generated node and cluster files are consistent");
+    // Below the minimum that the configuration allows, so that a short run seals often.
     config.node.limits.head_bytes_max = ByteSize(case.knobs.head_bytes_max);
-    // Some nodes refuse ingest while they have room left, others only when the log has none.
+    // Some nodes reject writes at a disk watermark, the others only when the WAL runs out of space.
     config.node.limits.disk_refuse_percent = if id.is_multiple_of(2) { 95 } else { 100 };
     config.node.limits.head_age_max = Span(Duration::from_millis(case.knobs.head_age_ms));
     config

@@ -1,9 +1,8 @@
-//! The binary from end to end: runs that hold, one that must fail, and what is found about it.
+//! End-to-end tests of the simulation binary.
 //!
-//! What must fail is a plan that loses two of three nodes: nothing can be promised then, and a simulation that sees
-//! nothing wrong with it is blind.
+//! The failing case loses two of three nodes. No cluster can survive that, so the simulation must report a violation.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +26,7 @@ fn expect(output: &Output, code: i32) -> String {
     said
 }
 
-/// A plan that loses most nodes, among faults that do not matter.
+/// Returns a case that loses a majority of nodes, mixed with irrelevant faults.
 fn doomed() -> Case {
     let mut case = draw::draw(1, 3);
     let faults = [
@@ -40,7 +39,7 @@ fn doomed() -> Case {
     case.busy_ms = 9_000;
     case.operations.clear();
     case.membership = Membership::default();
-    // Little load, so that it is soon over.
+    // A light load keeps the run short.
     case.knobs = Knobs { shards: 1, clients: 1, streams: 1, request_bytes: 100, pause_ms: 200, ..case.knobs };
     case
 }
@@ -52,51 +51,51 @@ fn write(folder: &Path, case: &Case) -> PathBuf {
 }
 
 #[test]
-fn a_sweep_of_a_few_seeds_holds_and_says_what_it_saw() {
+fn a_short_sweep_passes_and_reports_coverage() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().to_str().unwrap();
     let said = expect(&simulations(&["sweep", "--seeds", "0..2", "--jobs", "2", "--out", out]), 0);
     assert!(
-        said.starts_with("seeds      2 of 0..2, 3 nodes\noutcome    2 held, 0 broke a promise, 0 died, 0 hung\n"),
+        said.starts_with("seeds      2 of 0..2, 3 nodes\noutcome    2 passed, 0 violated an invariant, 0 died, 0 hung\n"),
         "{said}"
     );
-    assert!(said.contains("\nseen       ") && said.contains("\nprocessor  "), "{said}");
-    assert!(folder.path().read_dir().unwrap().next().is_none(), "a plan was left though none failed");
+    assert!(said.contains("\nseen       ") && said.contains("\ncpu        "), "{said}");
+    assert!(folder.path().read_dir().unwrap().next().is_none(), "a plan was saved although no seed failed");
 }
 
 #[test]
-fn a_seed_does_the_same_in_two_processes() {
+fn a_seed_is_deterministic_across_processes() {
     let folder = tempfile::tempdir().unwrap();
     let said = expect(&simulations(&["meta", "--seeds", "8", "--out", folder.path().to_str().unwrap()]), 0);
-    assert!(said.starts_with("1 seeds did the same twice, 0 did not"), "{said}");
-    assert!(folder.path().read_dir().unwrap().next().is_none(), "traces that are alike are removed");
+    assert!(said.starts_with("1 seeds were deterministic, 0 were not"), "{said}");
+    assert!(folder.path().read_dir().unwrap().next().is_none(), "identical traces should be deleted");
 }
 
 #[test]
-fn a_process_that_hangs_is_killed_and_one_that_dies_is_told_with_its_last_words() {
+fn a_hung_child_is_killed_and_a_failed_child_has_its_stderr_reported() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().to_str().unwrap();
-    // Nobody reads from the pipe that the trace goes to, so the child waits for ever before it begins.
+    // The trace file is a FIFO without a reader, so the child blocks when it opens it.
     let made = Command::new("mkfifo").arg(folder.path().join("seed-8-nodes-3-first.trace")).status().unwrap();
     assert!(made.success());
     let said = expect(&simulations(&["meta", "--seeds", "8", "--out", out, "--patience", "1"]), 1);
-    assert!(said.contains("violation  the process had no report after 1 s and was killed\n"), "{said}");
+    assert!(said.contains("violation  the process timed out after 1 s and was killed\n"), "{said}");
 
     fs::create_dir(folder.path().join("seed-0-nodes-3-second.trace")).unwrap();
     let said = expect(&simulations(&["meta", "--seeds", "0", "--out", out]), 1);
-    assert!(said.contains("violation  the process ended without a report: exit status: 1\n"), "{said}");
+    assert!(said.contains("violation  the process exited without a report: exit status: 1\n"), "{said}");
     assert!(said.contains("seed-0-nodes-3-second.trace: Is a directory"), "{said}");
 }
 
 #[test]
-fn a_run_is_told_in_words_and_in_json_and_both_are_the_same_run() {
+fn text_and_json_output_describe_the_same_run() {
     let folder = tempfile::tempdir().unwrap();
     let trace = folder.path().join("trace");
     let said = expect(&simulations(&["run", "--seed", "8", "--trace", trace.to_str().unwrap()]), 0);
     let json = expect(&simulations(&["run", "--seed", "8", "--json"]), 0);
     let outcome: serde_json::Value = serde_json::from_str(&json).unwrap();
     let digest = outcome["report"]["digest"].as_u64().unwrap();
-    assert!(said.starts_with("held       seed 8 with 3 nodes: "), "{said}");
+    assert!(said.starts_with("passed     seed 8 with 3 nodes: "), "{said}");
     assert!(said.contains(&format!("digest {digest:016x}\n")), "{said}\n{json}");
     assert_eq!(serde_json::from_value::<Case>(outcome["case"].clone()).unwrap(), draw::draw(8, 3));
     let lines = fs::read_to_string(trace).unwrap().lines().count() as u64;
@@ -104,7 +103,7 @@ fn a_run_is_told_in_words_and_in_json_and_both_are_the_same_run() {
 }
 
 #[test]
-fn a_failure_shows_everything_that_is_needed_to_see_it_again() {
+fn a_failure_report_has_everything_needed_to_reproduce_it() {
     let folder = tempfile::tempdir().unwrap();
     let plan = write(folder.path(), &doomed());
     let said = expect(&simulations(&["replay", plan.to_str().unwrap()]), 1);
@@ -122,7 +121,7 @@ fn a_failure_shows_everything_that_is_needed_to_see_it_again() {
 }
 
 #[test]
-fn of_a_plan_that_fails_the_faults_that_matter_are_left() {
+fn shrink_keeps_only_the_faults_that_cause_the_failure() {
     let folder = tempfile::tempdir().unwrap();
     let (plan, out) = (write(folder.path(), &doomed()), folder.path().join("shrunk/plan.json"));
     let arguments = ["shrink", plan.to_str().unwrap(), "--out", out.to_str().unwrap(), "--attempts", "30"];
@@ -135,7 +134,7 @@ fn of_a_plan_that_fails_the_faults_that_matter_are_left() {
 }
 
 #[test]
-fn a_plan_that_holds_is_not_shrunk() {
+fn shrink_rejects_a_passing_plan() {
     let folder = tempfile::tempdir().unwrap();
     let mut case = doomed();
     case.faults.clear();
@@ -146,7 +145,7 @@ fn a_plan_that_holds_is_not_shrunk() {
 }
 
 #[test]
-fn what_is_no_plan_and_what_is_no_command_line_are_told_apart() {
+fn an_invalid_plan_and_invalid_arguments_have_different_exit_codes() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("plan.json");
     fs::write(&path, "{\"seed\":1}").unwrap();

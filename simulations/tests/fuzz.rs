@@ -1,11 +1,11 @@
-//! A few inputs of every target, small enough for every run of the tests. How long they take is not looked at here.
+//! Runs a few inputs of every fuzz target as a regular test. Time limits are not checked here.
 
 use std::collections::BTreeMap;
 use std::thread;
 
 use millpond_simulations::fuzz::{Fuzzer, THREAD, Target, Tried};
 
-/// What became of the first inputs of a target, in a thread with the stack of a node's.
+/// Runs the first inputs of a target on a dedicated thread, and returns the results.
 fn tried(target: Target, inputs: u64) -> Vec<Tried> {
     let run = move || {
         let mut fuzzer = Fuzzer::new(target, Vec::new());
@@ -15,11 +15,11 @@ fn tried(target: Target, inputs: u64) -> Vec<Tried> {
         };
         (0..inputs).map(one).collect()
     };
-    let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("a thread");
-    fuzzing.join().unwrap_or_else(|said| panic!("{}", said.downcast_ref::<String>().map_or("no words", String::as_str)))
+    let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("the fuzz thread starts");
+    fuzzing.join().unwrap_or_else(|said| panic!("{}", said.downcast_ref::<String>().map_or("panic without a message", String::as_str)))
 }
 
-/// Runs the first inputs, of which so many in a hundred must be taken, and some of every kind.
+/// Runs the first inputs. At least `percent` percent must be accepted, covering at least `kinds` kinds of input.
 fn holds(target: Target, inputs: u64, percent: usize, kinds: usize) {
     let tried = tried(target, inputs);
     let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
@@ -27,58 +27,58 @@ fn holds(target: Target, inputs: u64, percent: usize, kinds: usize) {
         *taken.entry(one.kind).or_default() += usize::from(one.taken);
     }
     let total: usize = taken.values().sum();
-    assert!(total * 100 >= tried.len() * percent, "only {total} of {} inputs are taken: {taken:?}", tried.len());
+    assert!(total * 100 >= tried.len() * percent, "only {total} of {} inputs were accepted: {taken:?}", tried.len());
     let of_kinds = taken.values().filter(|count| **count > 0).count();
-    assert!(of_kinds >= kinds, "inputs of only {of_kinds} kinds are taken: {taken:?}");
+    assert!(of_kinds >= kinds, "only {of_kinds} kinds of input were accepted: {taken:?}");
 }
 
 #[test]
-fn texts_print_and_parse_to_the_same_and_errors_point_into_them() {
+fn queries_round_trip_and_error_positions_are_valid() {
     holds(Target::Parser, 1_500, 20, 4);
 }
 
 #[test]
-fn hostile_records_have_one_answer_however_they_are_stored() {
+fn query_results_do_not_depend_on_storage_layout() {
     holds(Target::Evaluator, 300, 30, 6);
 }
 
 #[test]
-fn bodies_of_pushes_are_stored_as_they_were_or_refused() {
+fn push_bodies_are_stored_unchanged_or_rejected() {
     holds(Target::Push, 1_500, 10, 5);
 }
 
 #[test]
-fn parameters_become_questions_that_travel_or_are_refused() {
+fn query_parameters_round_trip_or_are_rejected() {
     holds(Target::Params, 400, 20, 4);
 }
 
 #[test]
-fn what_nodes_send_each_other_is_read_as_it_was_written_or_refused() {
+fn peer_messages_round_trip_or_are_rejected() {
     holds(Target::Frames, 800, 10, 12);
 }
 
 #[test]
-fn damaged_files_are_refused_or_read_as_they_were_written() {
+fn corrupted_files_are_rejected_or_read_unchanged() {
     holds(Target::Disk, 800, 10, 10);
 }
 
 #[test]
-fn damaged_blocks_are_refused_or_read_and_written_as_the_same() {
+fn corrupted_blocks_are_rejected_or_round_trip() {
     holds(Target::Blocks, 800, 10, 5);
 }
 
 #[test]
-fn searches_keep_what_looking_at_each_record_keeps() {
+fn batch_searches_match_per_record_filtering() {
     holds(Target::Scan, 1_500, 80, 4);
 }
 
 #[test]
-fn files_are_read_alike_however_they_are_cut_and_lose_no_field() {
+fn file_parsing_ignores_chunk_boundaries_and_keeps_all_fields() {
     holds(Target::Reader, 1_500, 50, 6);
 }
 
 #[test]
-fn every_protocol_is_read_as_it_was_written_or_refused() {
+fn every_protocol_round_trips_or_is_rejected() {
     Target::ALL
         .into_iter()
         .filter(|target| matches!(target, Target::Protocol(..)))
@@ -86,7 +86,7 @@ fn every_protocol_is_read_as_it_was_written_or_refused() {
 }
 
 #[test]
-fn an_input_is_the_same_in_every_run() {
+fn fuzz_inputs_are_deterministic() {
     for target in Target::ALL {
         assert_eq!(tried(target, 40), tried(target, 40), "{}", target.name());
     }

@@ -1,12 +1,12 @@
-//! The direct check of histories against a general one that searches: Wing and Gong's algorithm, from `todc-utils`.
+//! Cross-checks the history checker against a general linearizability checker (Wing and Gong's algorithm, from `todc-utils`).
 //!
-//! Small histories of one shard come from a model whose clients take turns at random, and are then spoilt at random:
-//! positions swapped, records dropped, reads made stale, calls moved in time. Both checks must come to the same verdict.
+//! A model with randomly interleaved clients generates small single-shard histories. These are then mutated at random: records are swapped
+//! or dropped, reads made stale, and calls moved in time. Both checkers must reach the same verdict.
 //!
-//! For the general check each record is an operation of its own, since a request may be stored in pieces, and comes
-//! behind the record before it in its request. A "maybe" that is held in the end has an answer after everything else; one
-//! that is not held never happened. What a local read or a tail showed may be old, so its call begins before everything.
-//! The content is a last read. Bytes, several shards and replicas that differ have no place in this model.
+//! For the general checker, each record is a separate operation that follows the previous record of its request, because requests are not
+//! atomic. A "maybe" append that is stored completes after all other operations; one that is not stored never happened. Local reads and
+//! tails may be stale, so their calls start before all others. The final content is one last read. The model does not cover record bytes,
+//! multiple shards or diverging replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,13 +20,13 @@ const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 const PROCESSES: u64 = 3;
 const OPERATIONS_MIN: u64 = 2;
 const OPERATIONS_MAX: u64 = 6;
-/// An id names its producer, for the count.
+/// Record ids encode their producer, which counts rely on.
 const IDS_PER_PRODUCER: u64 = 100;
 /// No record has this id.
 const UNSENT: u64 = 999;
 const CASES: u64 = 30_000;
 
-/// A call with its answer.
+/// A call and its response.
 #[derive(Clone, Debug)]
 enum Operation {
     Append { ids: Vec<u64>, outcome: Outcome },
@@ -43,7 +43,7 @@ enum Edge {
     End,
 }
 
-/// Calls by number, their beginnings and ends in order, and what the shard holds in the end.
+/// A small history: the calls, their start and end events in order, and the shard's final content.
 #[derive(Clone, Debug, Default)]
 struct Small {
     operations: Vec<Operation>,
@@ -51,29 +51,29 @@ struct Small {
     content: Vec<u64>,
 }
 
-/// A call of a process that has begun.
+/// A call in progress.
 #[derive(Debug)]
 struct Flight {
     operation: usize,
     /// The records that an append has yet to store.
     left: VecDeque<u64>,
-    /// Whether a call of another kind has yet to look.
+    /// Whether a read, search or count has yet to observe the shard.
     blind: bool,
 }
 
-/// Clients of a shard that behaves.
+/// A model of a correct shard and its clients.
 struct Model<'a> {
     draws: &'a mut Draws,
     counts: bool,
     small: Small,
     sent: u64,
     flights: [Option<Flight>; PROCESSES as usize],
-    /// Records of appends that were given up.
+    /// Records of abandoned appends, which may still be stored.
     late: VecDeque<u64>,
 }
 
 impl Small {
-    /// What the model of a seed gives.
+    /// Generates a linearizable history.
     fn draw(draws: &mut Draws, counts: bool) -> Self {
         let mut model = Model {
             draws,
@@ -90,7 +90,7 @@ impl Small {
         model.small
     }
 
-    /// Spoils one thing. What comes out may be linearizable all the same.
+    /// Applies one random mutation. The result may still be linearizable.
     fn spoil(&mut self, draws: &mut Draws) {
         match draws.below(7) {
             0 => self.spoil_content(draws),
@@ -120,7 +120,7 @@ impl Small {
         }
     }
 
-    /// Two records change places, and every answer agrees.
+    /// Swaps two records, both in the content and in every response.
     fn exchange(&mut self, draws: &mut Draws) {
         let length = self.content.len();
         if length < 2 {
@@ -147,7 +147,7 @@ impl Small {
         }
     }
 
-    /// A beginning or an end moves past its neighbours, but never an end before its beginning.
+    /// Moves a start or end event past its neighbours, keeping each call's start before its end.
     fn move_edge(&mut self, draws: &mut Draws) {
         let mut at = pick(draws, self.edges.len());
         for _ in 0..=draws.below(4) {
@@ -201,7 +201,7 @@ fn pick(draws: &mut Draws, length: usize) -> usize {
 }
 
 impl Model<'_> {
-    /// One process does one thing.
+    /// Advances a random process by one step.
     fn turn(&mut self, operations: usize) {
         if self.draws.below(3) == 0
             && let Some(id) = self.late.pop_front()
@@ -253,7 +253,7 @@ impl Model<'_> {
         process as u64 * IDS_PER_PRODUCER + self.sent
     }
 
-    /// An id that was sent, if any was.
+    /// Returns a random id that was sent, or 0 if there is none.
     fn any_id(&mut self) -> u64 {
         let appended = self.small.operations.iter().filter_map(|operation| match operation {
             Operation::Append { ids, .. } => Some(ids),
@@ -272,7 +272,7 @@ impl Model<'_> {
         self.small.operations.push(operation);
     }
 
-    /// Stores a record, looks, answers, or gives up.
+    /// Advances a call: stores a record, observes the shard, responds, or gives up.
     fn go_on(&mut self, mut flight: Flight) -> Option<Flight> {
         let ended = (flight.operation, Edge::End);
         if self.draws.below(6) == 0 {
@@ -318,7 +318,7 @@ fn produced(content: &[u64], producer: u64) -> u64 {
     content.iter().filter(|id| *id / IDS_PER_PRODUCER == producer).count() as u64
 }
 
-/// The verdict of the direct check.
+/// Returns the violations found by the history checker.
 fn direct(small: &Small) -> Vec<String> {
     let mut history = History::default();
     let mut calls: BTreeMap<usize, Event> = BTreeMap::new();
@@ -358,7 +358,7 @@ fn direct(small: &Small) -> Vec<String> {
     check(&history)
 }
 
-/// One shard, as the general check sees it.
+/// The sequential specification of a shard, for the general checker.
 struct Shard;
 
 #[derive(Clone, Debug)]
@@ -394,18 +394,18 @@ impl Specification for Shard {
     }
 }
 
-/// What an answer says of the moment of its steps.
+/// When the steps of an operation may take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Span {
-    /// Between call and answer.
+    /// Between the call and its response.
     Call,
-    /// At any time before.
+    /// At any time before the response.
     Before,
-    /// At any time since the call.
+    /// At any time after the call.
     Since,
 }
 
-/// The steps of an operation. Nothing is known of one that has no answer, but for an append.
+/// Returns the steps of an operation. Only an append has steps if there was no response.
 fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Span) {
     match operation {
         Operation::Append { ids, outcome } => {
@@ -435,7 +435,7 @@ fn steps(operation: &Operation, ended: bool, content: &[u64]) -> (Vec<Step>, Spa
     }
 }
 
-/// The verdict of the general check. Each step is a process of its own.
+/// Returns the verdict of the general checker. Each step is a separate process.
 fn general(small: &Small) -> bool {
     let (mut before, mut during, mut after) = (Vec::new(), Vec::new(), Vec::new());
     let mut processes = 0..;
@@ -455,20 +455,20 @@ fn general(small: &Small) -> bool {
                     during.push((begun, call));
                     after.push(response);
                 }
-                (Span::Before | Span::Call | Span::Since, _, _) => panic!("{operation:?} has steps and no place"),
+                (Span::Before | Span::Call | Span::Since, _, _) => panic!("{operation:?} has steps but no start or end event"),
             }
         }
     }
     during.sort_by_key(|(at, _)| *at);
     let content = Step::Read { from: 0, ids: small.content.clone(), end: small.content.len() };
-    let process = processes.next().expect("there are numbers enough");
+    let process = processes.next().expect("the range is unbounded");
     let last = [(process, Action::Call(content.clone())), (process, Action::Response(content))];
     let actions = before.into_iter().chain(during.into_iter().map(|(_, action)| action)).chain(after).chain(last);
     WGLChecker::<Shard>::is_linearizable(todc_utils::History::from_actions(actions.collect()))
 }
 
 #[test]
-fn what_the_model_gives_is_linearizable_to_both() {
+fn both_checkers_accept_generated_histories() {
     for seed in 0..CASES {
         let small = Small::draw(&mut Draws::new(seed), true);
         assert_eq!(direct(&small), Vec::<String>::new(), "seed {seed}: {small:#?}");
@@ -477,7 +477,7 @@ fn what_the_model_gives_is_linearizable_to_both() {
 }
 
 #[test]
-fn both_checks_agree_on_histories_that_are_spoilt() {
+fn both_checkers_agree_on_mutated_histories() {
     let (mut sound, mut broken) = (0, BTreeMap::new());
     for seed in 0..CASES {
         let mut draws = Draws::new(seed);
@@ -489,7 +489,7 @@ fn both_checks_agree_on_histories_that_are_spoilt() {
         assert_eq!(violations.is_empty(), general(&small), "seed {seed}: {violations:#?} {small:#?}");
         match violations.as_slice() {
             [] => sound += 1,
-            // A history that breaks several rules says little about each of them.
+            // Only count histories that violate exactly one rule, since only those show that the rule is needed.
             [violation] => *broken.entry(violation.split(':').next().map(str::to_owned)).or_insert(0) += 1,
             [_, _, ..] => {}
         }
@@ -498,14 +498,14 @@ fn both_checks_agree_on_histories_that_are_spoilt() {
     let rules = ["stored", "order", "linearizable", "read", "search", "tail"];
     for rule in rules {
         let alone = broken.get(&Some(rule.to_owned())).copied().unwrap_or_default();
-        assert!(alone > CASES / 1000, "{alone} of {CASES} broke the rule {rule} alone");
+        assert!(alone > CASES / 1000, "only {alone} of {CASES} violated the rule {rule} and no other");
     }
 }
 
-/// A count is not one point in time, since shards answer at different ones: the direct check may pass what the general
-/// one refuses, but not the other way round.
+/// A count is not atomic, because shards respond at different times. So the history checker may accept a history that the general checker
+/// rejects, but not the reverse.
 #[test]
-fn the_direct_check_of_counts_raises_no_false_alarm() {
+fn the_count_check_has_no_false_positives() {
     let (mut broken, mut passed) = (0, 0);
     for seed in 0..CASES {
         let mut draws = Draws::new(seed);
@@ -517,5 +517,5 @@ fn the_direct_check_of_counts_raises_no_false_alarm() {
         broken += u64::from(violations.iter().any(|violation| violation.starts_with("count:")));
         passed += u64::from(violations.is_empty() && !sound);
     }
-    assert!(broken > CASES / 200 && passed < broken, "{broken} were refused for a count, {passed} passed");
+    assert!(broken > CASES / 200 && passed < broken, "{broken} histories were rejected for a count, {passed} invalid ones were accepted");
 }

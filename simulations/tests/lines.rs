@@ -1,5 +1,7 @@
-//! Lines of real programs, from a file that is no part of this repository: NDJSON, where `service`, if there is one, names the
-//! stream. They are stored as they are, and once more their `message` alone, as a program writes it.
+//! Round-trips real log lines through sealing and compaction.
+//!
+//! The lines come from an NDJSON file outside this repository, whose optional `service` field names the stream. Each line is stored twice:
+//! whole, and as only its `message` field.
 
 use std::sync::Arc;
 
@@ -16,31 +18,31 @@ use millpond::storage::lossy::LossyDisk;
 use millpond::storage::segment::{Segment, SegmentWriter};
 use serde_json::Value;
 
-/// Names the file.
+/// The environment variable that holds the path of the file.
 const FILE: &str = "MILLPOND_LINES";
 const SHARD: ShardId = ShardId(1);
 const LINES_PER_BATCH: usize = 500;
 const BATCHES_PER_SEGMENT: usize = 9;
 
-/// A service and what it wrote.
+/// A service name and a log line.
 type Line = (String, String);
 
 fn sealed(disk: &dyn Disk, job: &SealJob) -> Arc<Segment> {
-    let mut writer = SegmentWriter::create(disk, SHARD, job.offsets().expect("it has lines").0).expect("in memory");
+    let mut writer = SegmentWriter::create(disk, SHARD, job.offsets().expect("the job has records").0).expect("in memory");
     let proof = job.encode(|block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("in memory");
         Ok::<_, ShardError>(())
     });
-    let meta = writer.finish(proof.expect("it is proven").expect("it has lines").digest).expect("in memory");
-    Arc::new(Segment::open(disk, SHARD, &meta).expect("it was written just now"))
+    let meta = writer.finish(proof.expect("the seal is verified").expect("the job has records").digest).expect("in memory");
+    Arc::new(Segment::open(disk, SHARD, &meta).expect("the segment was just written"))
 }
 
-/// Segments of the lines, each of which has its place in the file for its offset.
+/// Seals the lines into segments. Each line's offset is its index in `lines`.
 fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
     let (mut shard, mut segments, mut index) = (Shard::new(SHARD, ShardOptions::default()), Vec::new(), 0);
     let mut apply = |shard: &mut Shard, payload| {
         index += 1;
-        shard.apply(Index(index), Term(1), &payload).expect("entries in their order")
+        shard.apply(Index(index), Term(1), &payload).expect("entries are applied in order")
     };
     for (number, batch) in lines.chunks(LINES_PER_BATCH).enumerate() {
         let record = |at: usize, (service, line): &Line| StreamRecords {
@@ -56,7 +58,7 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
         let sub = SubBatch { key: Key(number as u128), body: 0, part: 0, restored: false, streams_max: None, batch };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {
-            let Applied::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else { panic!("no seal") };
+            let Applied::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else { panic!("expected a seal job") };
             segments.push(sealed(disk, &job));
             shard.sealed(job.position().index);
         }
@@ -64,11 +66,11 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
     segments
 }
 
-/// Holds what segments have, by offset, to the lines.
+/// Asserts that the segments contain exactly `lines`, in offset order.
 fn hold(segments: &[Arc<Segment>], lines: &[Line]) {
     let blocks = segments.iter().flat_map(|segment| (0..segment.blocks().len()).map(|block| segment.read(block)));
     let read = |block: Bytes| L1::open(block).and_then(|block| block.rows(Projection::ALL)).expect("a block decodes");
-    let rows: Vec<Rows> = blocks.map(|block| read(block.expect("a block is whole"))).collect();
+    let rows: Vec<Rows> = blocks.map(|block| read(block.expect("the block is intact"))).collect();
     let mut found: Vec<(u64, &str, &str)> = Vec::new();
     for rows in &rows {
         found.extend(
@@ -84,9 +86,9 @@ fn hold(segments: &[Arc<Segment>], lines: &[Line]) {
 }
 
 #[test]
-fn every_line_of_a_file_comes_back_from_sealed_segments_and_from_a_merged_one() {
+fn every_line_round_trips_through_sealing_and_compaction() {
     let Some(path) = std::env::var_os(FILE) else {
-        println!("skipped: {FILE} names no file of lines");
+        println!("skipped: set {FILE} to the path of an NDJSON file");
         return;
     };
     let text = std::fs::read_to_string(path).unwrap();
@@ -102,6 +104,6 @@ fn every_line_of_a_file_comes_back_from_sealed_segments_and_from_a_merged_one() 
         hold(&segments, &lines);
         let merged = millpond_actors::machine::merge(&disk, SHARD, &segments).unwrap();
         hold(std::slice::from_ref(&merged), &lines);
-        println!("{} lines: {} segments, merged to {} bytes", lines.len(), segments.len(), merged.meta().bytes);
+        println!("{} lines: {} segments, compacted to {} bytes", lines.len(), segments.len(), merged.meta().bytes);
     }
 }

@@ -1,11 +1,11 @@
-//! Plans that once broke a promise, and the story of each. They must hold for ever.
+//! Replays plans that exposed bugs. Each test describes its bug and the fix.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::path::Path;
 use std::process::Command;
 
-/// Plays a plan of `simulations/plans` in a process of its own.
+/// Replays a plan from `simulations/plans` in a child process and asserts that it passes.
 #[track_caller]
 fn holds(plan: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("plans").join(plan);
@@ -14,101 +14,113 @@ fn holds(plan: &str) {
     assert!(output.status.success(), "{}: {said}", path.display());
 }
 
-/// Seed 7, the first that ever failed: thirty seconds after the last fault a client still waited for its tail to open.
-/// The answer of a shard was longer than a frame, its frames overtook each other, and the link threw the message away
-/// without a word to whoever waited: the call stood until its deadline, a minute later. A connection that is replaced
-/// before its peer is suspected loses frames in the same way. Now both ends count what never came, tell each other with
-/// the next heartbeat, and calls under way fail at once, to be made again. The plan is shrunk from seed 53, which finds
-/// the same bug planted again: one short cut on a link that stays up.
+/// Bug (seed 7): a tail had not opened 30 seconds after the last fault. A shard's response spanned several frames, which were reordered.
+/// The link dropped the message silently, so the call blocked until its deadline a minute later. Replacing a connection before the peer is
+/// suspected loses frames in the same way.
+///
+/// Fix: both ends count lost frames and report them in the next heartbeat, and calls in flight fail immediately so they can be retried. The
+/// plan is shrunk from seed 53 with the bug reinjected: one short partition on a link that stays up.
 #[test]
-fn a_lost_answer_does_not_hold_up_its_caller_until_the_deadline() {
+fn a_lost_response_fails_the_call_before_its_deadline() {
     holds("lost-answer.json");
 }
 
-/// Seed 682: a tail was opened, and its node answered no query for a minute. The history of a tail is read from several
-/// shards at once; a part that was cut at its bound is continued before the next is looked at. Meanwhile nobody polled
-/// the other readings, and one of them had just been given the only turn on a worker thread, for which the
-/// continuation waited. Now each shard is read by a task of its own.
+/// Bug (seed 682): a node answered no queries for a minute after a tail was opened. A tail reads its backlog from several shards
+/// concurrently, and finished a truncated part before polling the next. One of the unpolled reads held the only worker slot, which the
+/// truncated part was waiting for.
+///
+/// Fix: each shard is read by its own task.
 #[test]
-fn a_reading_that_nobody_polls_holds_no_turn() {
+fn an_unpolled_read_does_not_hold_a_worker_slot() {
     holds("starved-turn.json");
 }
 
-/// Seed 419: a client waited for its tail to open until the run ended. One request had been lost, and nobody was told:
-/// frames that a link had counted as lost came after all, each was taken off the count of all that was ever lost, and
-/// the next real loss only made that count what it had been before. Now each interval between heartbeats is judged once.
+/// Bug (seed 419): a tail never opened, because a lost request went undetected. Frames that had been counted as lost arrived late and were
+/// subtracted from the cumulative loss count, so the next real loss only restored the earlier count.
+///
+/// Fix: each heartbeat interval is evaluated exactly once.
 #[test]
-fn frames_that_come_late_do_not_hide_a_loss() {
+fn late_frames_do_not_hide_a_later_loss() {
     holds("late-frame.json");
 }
 
-/// Seed 7: a move was never confirmed although its replica had everything. Who answers a leader is forgotten whenever it
-/// checks for its quorum, every tenth tick by default, and every tenth tick the replica told of it: where the two met,
-/// nobody ever answered. Now who was heard of at that moment is remembered. Later the same seed found a node that could not
-/// take a shard back, as `leased-for-nobody.json`.
+/// Bug (seed 7): a move was never confirmed although the new replica had caught up. A leader resets its set of active followers at each
+/// quorum check, by default every tenth tick. The replica also reported that set every tenth tick, so it was always empty if the two
+/// coincided.
+///
+/// Fix: the set is remembered at the quorum check. The same seed also found the bug of `leased-for-nobody.json`.
 #[test]
-fn who_answers_is_known_also_in_the_moment_after_a_leader_counted() {
+fn active_followers_are_reported_right_after_a_quorum_check() {
     holds("nobody-active.json");
 }
 
-/// Seed 3: two nodes handed the leadership of a shard to each other every second, and its move never ended. One was about to
-/// go and let the other lead; the other let it lead again, since the map still said so. Now no replica that is about to
-/// go is one that should lead.
+/// Bug (seed 3): two nodes transferred a shard's leadership back and forth every second, and its move never finished. The replica being
+/// removed handed over leadership, but got it back because the shard map still preferred it.
+///
+/// Fix: a replica that is being removed is never the preferred leader.
 #[test]
-fn a_leader_that_is_to_go_is_not_asked_to_lead_again() {
+fn leadership_does_not_return_to_a_replica_being_removed() {
     holds("leader-that-goes.json");
 }
 
-/// Seed 5: a replica was to come to a node that had just let go of another of the same shard, and could not for two minutes:
-/// the old files were leased, by a copy that had arrived long ago. Now only those who go on asking hold the files of a
-/// replica that has left.
+/// Bug (seed 5): a node could not take a new replica of a shard for two minutes after dropping the previous one, because the old files were
+/// still leased by a finished transfer.
+///
+/// Fix: only transfers that keep sending requests hold the files of a removed replica.
 #[test]
-fn a_node_takes_a_shard_again_although_its_old_files_were_copied() {
+fn a_finished_transfer_does_not_block_a_new_replica_of_the_same_shard() {
     holds("leased-for-nobody.json");
 }
 
-/// Seed 61: a wiped node whose new folder was accepted stayed empty. The metadata group was led by a node that had joined
-/// later, which the configuration of the first did not name, and whose frames it took for strays. Now the roll says where
-/// nodes are.
+/// Bug (seed 61): a wiped node stayed empty after its new data directory was accepted. The metadata leader had joined later and was not in
+/// the node's cluster file, so the node ignored its frames.
+///
+/// Fix: node addresses come from the cluster membership.
 #[test]
-fn a_node_that_joins_hears_a_leader_that_its_configuration_does_not_name() {
+fn a_joining_node_accepts_a_leader_missing_from_its_cluster_file() {
     holds("leader-not-configured.json");
 }
 
-/// Seed 1659: a shard had two copies too many, and one that lived was to go. In the same second another of the three was
-/// lost for good, and still counted as heard when the move was confirmed. The two that stayed had no majority of what
-/// the group was to become, so its leader rightly rested; a confirmed move is never given up, and there is one at a time, so
-/// the lost replica was never seen to. Now a removal that stands still takes the dead replica along, and is not confirmed
-/// where those that stay do not answer.
+/// Bug (seed 1659): a shard had two surplus replicas, and a live one was being removed. In the same second another of the three was lost
+/// permanently, but still counted as active when the move was confirmed. The target configuration had no majority, so the move stalled.
+/// Confirmed moves are never cancelled and a shard has one move at a time, so the lost replica was never replaced.
+///
+/// Fix: a stalled removal also removes the dead replica, and a move is not confirmed unless the remaining replicas respond.
 #[test]
-fn a_removal_that_another_death_holds_up_takes_the_dead_replica_along() {
+fn a_removal_stalled_by_a_dead_replica_removes_that_replica_too() {
     holds("removal-that-stands.json");
 }
 
-/// Seed 88: a node whose clock was hours behind took the times of syslog messages for wrong, and gave them its own. Now the clocks
-/// of the majority decide, as for every other protocol.
+/// Bug (seed 88): a node whose clock was hours behind treated valid syslog timestamps as wrong and replaced them.
+///
+/// Fix: the clocks of the majority decide, as for every other protocol.
 #[test]
-fn one_wrong_clock_dates_no_syslog_message() {
+fn one_wrong_clock_does_not_replace_syslog_timestamps() {
     holds("syslog-dated-by-one-clock.json");
 }
 
-/// Seed 97: a node that waited outside the cluster held a journald upload for a minute, and its sender never came to another node. Now
-/// it says at once that it cannot store.
+/// Bug (seed 97): a non-member blocked a journald upload for a minute, so the sender never tried another node.
+///
+/// Fix: a non-member rejects the upload immediately.
 #[test]
-fn a_node_outside_the_cluster_does_not_hold_a_sender_that_would_send_again() {
+fn a_non_member_does_not_block_a_sender_that_can_retry() {
     holds("held-outside.json");
 }
 
-/// Seed 1660: records were stored twice. The leader's clock was 47 hours ahead, and both its peers died. It stamped an entry by its own
-/// clock, the entry was committed when they were back, and all idempotency keys expired. Now the last readings of lost peers still count.
+/// Bug (seed 1660): records were stored twice. The leader's clock was 47 hours ahead and both its peers died, so it timestamped an entry
+/// with its own clock. When the peers returned, the entry was committed and expired all idempotency keys.
+///
+/// Fix: the last clock readings of unreachable peers still count.
 #[test]
-fn a_leader_that_loses_its_peers_does_not_follow_its_wrong_clock() {
+fn a_leader_that_loses_its_peers_does_not_trust_its_wrong_clock() {
     holds("leader-alone-with-its-clock.json");
 }
 
-/// Seed 1779, a fault of the simulation: the last query failed at one shard while another node still read its part. Memory was looked at
-/// in that moment. Now that node has time to hear that nobody waits.
+/// Bug in the simulation (seed 1779): the last query failed on one shard, and the memory leak check ran while another node was still
+/// executing its part.
+///
+/// Fix: the check waits for the cancellation to reach all nodes.
 #[test]
-fn the_memory_of_a_failed_query_is_judged_once_all_nodes_know_of_its_end() {
+fn the_memory_check_waits_until_a_failed_query_is_cancelled_everywhere() {
     holds("part-of-a-failed-query.json");
 }

@@ -1,30 +1,29 @@
-//! The safety net below a simulation: `getrandom` and `clock_gettime` of the C library, defined once more in the
-//! executable, so that the linker takes these instead. After [`freeze`] the standard library's `RandomState`, `Instant`
-//! and `SystemTime`, and every crate that draws by way of the C library, depend on the seed alone. Before it, both pass on
-//! to the kernel.
+//! Makes randomness and clocks deterministic for simulations, by overriding libc's `getrandom` and `clock_gettime` at link time.
 //!
-//! It is a net and not the way: what runs in a simulation is handed its clock and its draws. [`calls`] counts what came
-//! past them. It does not know what is simulated. Not caught: a crate that makes the system call itself, and whatever
-//! depends on addresses, which the kernel draws anew for each process.
+//! After [`freeze`], the standard library's `RandomState`, `Instant` and `SystemTime`, and every crate that gets random bytes through libc,
+//! depend only on the seed. Before it, both functions forward to the kernel.
 //!
-//! All state is in atomics: the C library's functions may be called before `main` and while a thread ends, when there
-//! are no thread-locals. The order of draws is that of the calls, so it is determined within one thread only.
+//! This is a fallback: simulated code should use its injected clock and random generator. [`calls`] counts the calls that bypassed them.
+//! The shim cannot cover crates that make the system calls directly, or behaviour that depends on memory addresses (ASLR).
 //!
-//! A frozen reading lies decades past the kernel's own monotonic clock. A wait with a deadline computed from it, such as
-//! `Condvar::wait_timeout`, ends when it is notified and in no other way.
+//! All state is in atomics, because libc functions can be called before `main` and during thread exit, when thread-locals are unavailable.
+//! Random values are assigned in call order, so they are only deterministic within one thread.
+//!
+//! The frozen time is decades ahead of the kernel's monotonic clock. A wait with a deadline computed from it, such as
+//! `Condvar::wait_timeout`, never times out and only returns when notified.
 
 #[cfg(not(target_os = "linux"))]
-compile_error!("the shim knows the system calls of Linux only");
+compile_error!("the shim only supports Linux");
 
 use std::ffi::{c_int, c_uint, c_void};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// What the clocks show after [`freeze`], until [`set_now`]: the start of 2026, in nanoseconds.
+/// The time after [`freeze`] and before [`set_now`]: the start of 2026, in nanoseconds.
 pub const FROZEN_AT: u64 = 1_767_225_600 * 1_000_000_000;
 
 const NANOSECONDS: u64 = 1_000_000_000;
-/// What splitmix64 adds to its state for each draw.
+/// The splitmix64 state increment.
 const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
 
 static FROZEN: AtomicBool = AtomicBool::new(false);
@@ -33,19 +32,18 @@ static NOW: AtomicU64 = AtomicU64::new(FROZEN_AT);
 static RANDOM_CALLS: AtomicU64 = AtomicU64::new(0);
 static CLOCK_CALLS: AtomicU64 = AtomicU64::new(0);
 
-/// How often the overridden functions were called after [`freeze`].
+/// Number of calls to the overridden functions since [`freeze`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calls {
     /// Calls of `getrandom`.
     pub random: u64,
-    /// Calls of `clock_gettime` for a clock that stands still.
+    /// Calls of `clock_gettime` for a frozen clock.
     pub clock: u64,
 }
 
-/// Makes this process depend on the seed from here on; a second call starts the draws over from another seed. The clocks
-/// show [`FROZEN_AT`] and the counts are zero.
+/// Seeds the random generator, sets the clocks to [`FROZEN_AT`] and resets the call counters. Can be called again to reseed.
 ///
-/// `RandomState` draws its keys once per thread: what a thread drew before, it keeps.
+/// `RandomState` generates its keys once per thread, so a thread that already has keys keeps them.
 pub fn freeze(seed: u64) {
     RANDOM.store(seed, Ordering::SeqCst);
     NOW.store(FROZEN_AT, Ordering::SeqCst);
@@ -54,18 +52,18 @@ pub fn freeze(seed: u64) {
     FROZEN.store(true, Ordering::SeqCst);
 }
 
-/// What every clock shows from now on: nanoseconds since the Unix epoch, for `Instant` as well. It moves only by this.
+/// Sets all frozen clocks, including `Instant`, in nanoseconds since the Unix epoch. Frozen clocks never advance otherwise.
 pub fn set_now(nanoseconds: u64) {
     NOW.store(nanoseconds, Ordering::SeqCst);
 }
 
-/// How often the overridden functions were called since [`freeze`].
+/// Returns the number of calls to the overridden functions since [`freeze`].
 pub fn calls() -> Calls {
     Calls { random: RANDOM_CALLS.load(Ordering::SeqCst), clock: CLOCK_CALLS.load(Ordering::SeqCst) }
 }
 
-/// Whether the process is frozen and the standard library reads the frozen clocks. A linker that left this crate's
-/// functions out would show here. The look itself is not counted.
+/// Returns true if the process is frozen and the standard library sees the frozen clocks. This detects a linker that dropped the overrides.
+/// The clock reads of this check are not counted.
 pub fn takes_effect() -> bool {
     let counted = calls();
     let now = NOW.load(Ordering::SeqCst);
@@ -75,7 +73,7 @@ pub fn takes_effect() -> bool {
     FROZEN.load(Ordering::SeqCst) && still && wall
 }
 
-/// The next eight bytes (splitmix64).
+/// Returns the next eight random bytes (splitmix64).
 fn draw() -> [u8; 8] {
     let mut mixed = RANDOM.fetch_add(GAMMA, Ordering::SeqCst).wrapping_add(GAMMA);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -83,14 +81,14 @@ fn draw() -> [u8; 8] {
     (mixed ^ (mixed >> 31)).to_le_bytes()
 }
 
-/// The C library's `getrandom`: fills the buffer, and returns how many bytes it filled or -1 with `errno`.
+/// Overrides libc's `getrandom`. Returns the number of bytes written, or -1 and sets `errno`.
 ///
 /// # Safety
-/// `buffer` is valid for writes of `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint) -> isize {
     if !FROZEN.load(Ordering::SeqCst) {
-        // SAFETY: the system call has the same contract as this function, which its caller keeps.
+        // SAFETY: the system call has the same contract as this function, which the caller upholds.
         let filled = unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) };
         return filled as isize;
     }
@@ -101,18 +99,17 @@ pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_
         let part = bytes.len().min(length - filled);
         // SAFETY: `filled` is below `length`, so this stays within the buffer.
         let to = unsafe { buffer.cast::<u8>().add(filled) };
-        // SAFETY: `part` bytes from `to` on lie within the buffer, which is not on this stack frame.
+        // SAFETY: the `part` bytes at `to` are within the buffer, which cannot overlap the local `bytes`.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, part) };
         filled += part;
     }
     isize::try_from(length).unwrap_or(isize::MAX)
 }
 
-/// The C library's `clock_gettime`: writes what the clock shows, and returns 0, or -1 with `errno`. Clocks of the
-/// processor pass on to the kernel also in a frozen process.
+/// Overrides libc's `clock_gettime`. Returns 0, or -1 and sets `errno`. CPU-time clocks are never frozen.
 ///
 /// # Safety
-/// `time` is valid for writes of a `timespec`.
+/// `time` must be valid for writes of a `timespec`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let stands = matches!(
@@ -126,7 +123,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
             | libc::CLOCK_TAI
     );
     if !stands || !FROZEN.load(Ordering::SeqCst) {
-        // SAFETY: the system call has the same contract as this function, which its caller keeps.
+        // SAFETY: the system call has the same contract as this function, which the caller upholds.
         let outcome = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
         return outcome as c_int;
     }
@@ -134,7 +131,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     let now = NOW.load(Ordering::SeqCst);
     let reading =
         libc::timespec { tv_sec: (now / NANOSECONDS) as libc::time_t, tv_nsec: (now % NANOSECONDS) as libc::c_long };
-    // SAFETY: the caller hands in a place for a `timespec`.
+    // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(reading) };
     0
 }

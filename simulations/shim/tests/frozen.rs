@@ -1,11 +1,11 @@
-//! What a frozen process sees, and what one that is not frozen still sees: each in a process of its own.
+//! Tests the shim in frozen and unfrozen child processes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
 
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// The facts that the probe prints, by name.
+/// Runs the probe and returns its output as name-value pairs.
 fn probe(arguments: &[&str]) -> BTreeMap<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_millpond-shim-probe")).args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -15,21 +15,21 @@ fn probe(arguments: &[&str]) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn two_frozen_processes_see_the_same() {
+fn the_same_seed_gives_the_same_output() {
     let first = probe(&["frozen", "7"]);
     assert_eq!(first, probe(&["frozen", "7"]));
     assert_eq!(first["effect"], "true");
 }
 
 #[test]
-fn another_seed_orders_hash_maps_otherwise() {
+fn a_different_seed_changes_hash_map_order() {
     let (seven, eight) = (probe(&["frozen", "7"]), probe(&["frozen", "8"]));
     assert_ne!(seven["order"], eight["order"]);
-    assert_ne!(seven["elsewhere"], eight["elsewhere"], "the keys of a thread that is started later");
+    assert_ne!(seven["elsewhere"], eight["elsewhere"], "threads spawned after the freeze must also depend on the seed");
 }
 
 #[test]
-fn frozen_clocks_move_only_when_they_are_set_and_the_processors_clock_runs_on() {
+fn frozen_clocks_advance_only_when_set_but_cpu_time_keeps_running() {
     let facts = probe(&["frozen", "7"]);
     assert_eq!(facts["elapsed"], "0");
     assert_eq!(facts["wall"], "1767225600000000000");
@@ -40,17 +40,17 @@ fn frozen_clocks_move_only_when_they_are_set_and_the_processors_clock_runs_on() 
 #[test]
 fn calls_after_the_freeze_are_counted() {
     let facts = probe(&["frozen", "7"]);
-    // Two threads drew keys; `began`, two readings of it and two of the wall clock.
+    // Random: one call per thread for hash keys. Clock: `began`, two `elapsed` calls and two wall clock reads.
     assert_eq!(facts["calls"], "Calls { random: 2, clock: 5 }");
 }
 
 #[test]
-fn who_looks_the_function_up_by_name_finds_this_one() {
+fn dlsym_resolves_getrandom_to_the_shim() {
     assert_eq!(probe(&["frozen", "7"])["named"], "true");
 }
 
 #[test]
-fn a_process_that_is_not_frozen_sees_the_machine() {
+fn an_unfrozen_process_uses_real_clocks_and_randomness() {
     let facts = probe(&["free"]);
     assert_eq!(facts["effect"], "false");
     assert_eq!(facts["calls"], "Calls { random: 0, clock: 0 }");
@@ -60,7 +60,7 @@ fn a_process_that_is_not_frozen_sees_the_machine() {
 }
 
 #[test]
-fn nothing_but_the_simulations_links_it() {
+fn only_the_simulations_crate_links_the_shim() {
     let lock = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.lock")).unwrap();
     let who_needs = |name: &str| -> Vec<String> {
         let packages = lock.split("[[package]]").filter(|package| package.contains(&format!("\n \"{name}\",")));
@@ -69,5 +69,5 @@ fn nothing_but_the_simulations_links_it() {
     };
     assert_eq!(who_needs("millpond-shim"), ["millpond-simulations"]);
     assert!(who_needs("millpond-simulations").is_empty());
-    assert!(who_needs("millpond-core").contains(&"millpond".to_owned()), "the lock file reads otherwise");
+    assert!(who_needs("millpond-core").contains(&"millpond".to_owned()), "unexpected Cargo.lock format");
 }

@@ -1,5 +1,5 @@
-//! Questions drawn over the lines that the workload writes. Most of them find something; numbers have few binary digits,
-//! so that their sums are exact, and only counts are ranked and compared.
+//! Generates random queries for the lines that the workload writes. Most queries match some records. Values have few significant bits so
+//! that floating-point sums are exact, and only counts are ranked and compared.
 
 use millpond::query::parser;
 
@@ -13,22 +13,21 @@ use crate::workload::line::{LEVELS, TIERS};
 const SECOND: i64 = 1_000_000_000;
 const MILLISECOND: i64 = 1_000_000;
 
-/// What a drawer knows of the records that are there.
+/// Facts about the workload's records that guide query generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Ground<'a> {
-    /// Clients and streams.
     pub knobs: &'a Knobs,
-    /// The first time that a record may have.
+    /// The earliest possible record timestamp.
     pub from: i64,
-    /// The last.
+    /// The latest possible record timestamp.
     pub to: i64,
-    /// The time of one of them.
+    /// The timestamp of one record.
     pub anchor: i64,
-    /// Whether it is known where each record is: which of two of one time comes first.
+    /// Whether every record's shard and offset are known. They order records with equal timestamps.
     pub placed: bool,
 }
 
-/// A question.
+/// Generates a random query API request.
 pub(crate) fn question(dice: &mut Dice, ground: Ground<'_>) -> Question {
     let mut drawer = Drawer { dice, ground, grows: true };
     let what = match drawer.dice.below(20) {
@@ -43,7 +42,7 @@ pub(crate) fn question(dice: &mut Dice, ground: Ground<'_>) -> Question {
     Question { what, partial, categorized }
 }
 
-/// The text of a log query for a tail. What it shows of a record begins with the record's line.
+/// Generates a log query for a tail. Every output line starts with the record's original line.
 pub(crate) fn tail(dice: &mut Dice, ground: Ground<'_>) -> String {
     let mut drawer = Drawer { dice, ground, grows: true };
     let text = loop {
@@ -58,7 +57,7 @@ pub(crate) fn tail(dice: &mut Dice, ground: Ground<'_>) -> String {
 struct Drawer<'a> {
     dice: &'a mut Dice,
     ground: Ground<'a>,
-    /// Whether no record more could make any number of the answer smaller.
+    /// Whether the query is monotonic: adding a record never decreases a value in the result.
     grows: bool,
 }
 
@@ -98,7 +97,7 @@ impl Drawer<'_> {
         What::Query { text: text.to_owned(), drawn: Box::new(Drawn { query, ask }), grows: self.grows }
     }
 
-    /// A range that mostly holds records; a record's own time is often one of its ends.
+    /// Returns a time range that usually contains records, and often starts or ends exactly at a record's timestamp.
     fn times(&mut self) -> (i64, i64) {
         let Ground { from, to, anchor, .. } = self.ground;
         let length = *self.dice.pick(&[1, 1, 2, 3, 3, 5, 8, 60]) * SECOND;
@@ -112,7 +111,7 @@ impl Drawer<'_> {
         }
     }
 
-    /// A time at which there mostly are records; often the time of one of them is exactly as old as a window is long.
+    /// Returns an evaluation time that usually has records, and often puts a record exactly on a window boundary.
     fn time(&mut self) -> i64 {
         let Ground { from, to, anchor, .. } = self.ground;
         match self.dice.below(3) {
@@ -166,7 +165,7 @@ impl Drawer<'_> {
         (0..count).map(|_| format!(" {}", self.line_filter())).collect()
     }
 
-    /// The parsers for the lines that a selector finds; mostly both, since one says nothing of the other's lines.
+    /// Returns parser stages for the streams that match `selector`. Each parser only extracts labels from lines in its own format.
     fn parser(&mut self, selector: &str) -> String {
         let (json, logfmt) = (selector.contains("format=\"json\""), selector.contains("log.+"));
         let json_parser = self.word(&["| json", "| json", "| json level, status, took=\"took\", n=\"n\", size"]);
@@ -224,12 +223,12 @@ impl Drawer<'_> {
         text
     }
 
-    /// A pipeline whose records have no error, but for some.
+    /// Returns a stage that filters out records with errors, or occasionally nothing.
     fn without_errors(&mut self) -> &'static str {
         if self.dice.one_in(16) { "" } else { " | __error__=\"\"" }
     }
 
-    /// A pipeline whose records are in few series.
+    /// Returns a log query that produces few distinct series.
     fn few(&mut self) -> String {
         let selector = self.selector();
         let mut text = selector.clone() + &self.line_filters();
@@ -288,7 +287,7 @@ impl Drawer<'_> {
         self.word(&["", " by (level)", " by (client, tier)", " by (format)", " without (client, level)"])
     }
 
-    /// A metric query, and whether it is for one time alone.
+    /// Returns a metric query, and whether it must be an instant query.
     fn metric(&mut self) -> (String, bool) {
         let text = match self.dice.below(16) {
             0..=2 => self.counted(),
@@ -313,7 +312,7 @@ impl Drawer<'_> {
         (text, false)
     }
 
-    /// What may become smaller by a record more.
+    /// Returns a metric query that is not monotonic.
     fn other(&mut self, shape: u64) -> (String, bool) {
         let text = match shape {
             11 => {
@@ -355,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_question_is_one_that_the_parser_reads() {
+    fn every_generated_query_parses() {
         let knobs = crate::draw::draw(1, 3).knobs;
         for seed in 0..60 {
             let ground = Ground { knobs: &knobs, from: 0, to: 9 * SECOND, anchor: SECOND, placed: seed % 2 == 0 };

@@ -1,4 +1,4 @@
-//! What a node answers over HTTP, in the words of the naive evaluator.
+//! Parses query API responses into the types of the reference evaluator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,32 +7,31 @@ use serde_json::Value;
 use super::{Question, What};
 use crate::naive::{Answer, Ask, Set, ends};
 
-/// An answer.
+/// A parsed response.
 #[derive(Clone, Debug)]
 pub struct Heard {
-    /// Whether it says that it misses a shard.
+    /// Whether the response is marked as missing a shard.
     pub partial: bool,
-    /// What it holds.
     pub found: Found,
 }
 
-/// What an answer holds.
+/// The data in a response.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Found {
-    /// Records, as they are shown in streams.
+    /// Log records, grouped by stream.
     Rows(Vec<Stream>),
-    /// Numbers.
+    /// A metric result.
     Numbers(Answer),
-    /// Names or values of labels.
+    /// Label names or values.
     Texts(BTreeSet<String>),
-    /// Streams.
+    /// Stream label sets.
     Series(BTreeSet<Set>),
 }
 
-/// What is shown as one stream, in order: labels with what was extracted, time and line of each record.
+/// The records of one result stream, in order: labels (including extracted ones), timestamp and line.
 pub type Stream = Vec<(Set, i64, String)>;
 
-/// Reads the body of an answer; `None` where it is none to this question.
+/// Parses a response body. Returns `None` if it is not a valid response to `question`.
 pub fn heard(question: &Question, body: &[u8]) -> Option<Heard> {
     let whole: Value = serde_json::from_slice(body).ok()?;
     let partial = whole["partial"].as_bool().unwrap_or(false);
@@ -99,7 +98,7 @@ fn numbers(data: &Value, ask: Option<Ask>) -> Option<Found> {
     }))
 }
 
-/// The seconds and the number of a sample.
+/// Parses a sample into its timestamp in seconds and its value.
 fn sample(value: &Value) -> Option<(f64, f64)> {
     let number = match value.get(1)?.as_str()? {
         "+Inf" => f64::INFINITY,

@@ -1,4 +1,4 @@
-//! An answer against the records that must be in it and those that may be.
+//! Checks a query response against the records that must be in it and those that may be.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,28 +8,28 @@ use super::{Found, Heard, Question, RANGE, Stream, What};
 use crate::naive::check::{differs, near, points};
 use crate::naive::{Answer, Ask, Failure, Record, Set, answer, ends, is_of, passed};
 
-/// What is known of the records when an answer has come.
+/// The records that may be stored at the time of a response.
 pub struct Known<'a> {
-    /// Records that a question looks at, which may be there, and whether each was stored before it was asked.
+    /// The records in the query's time range, each with a flag that is true if it was acknowledged before the query started.
     pub records: Vec<(&'a Record, bool)>,
-    /// Whether their places are where they are, rather than the order in which they were sent.
+    /// Whether `place` holds each record's real shard and offset, instead of its send order.
     pub placed: bool,
 }
 
-/// What a sound answer says.
+/// Information from a response that passed the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judged {
-    /// Records that it shows, by the number of their place.
+    /// The returned records, identified by the second element of `place`.
     pub found: Vec<u64>,
-    /// Records that it would show, were they there.
+    /// Matching records that would have been returned had they been stored.
     pub missed: Vec<u64>,
-    /// Whether its limit left records out.
+    /// Whether the limit cut off records.
     pub cut: bool,
-    /// Whether it was compared as a whole.
+    /// Whether the response was compared exactly, instead of against bounds.
     pub whole: bool,
 }
 
-/// Between which times a question looks at records, the second not included. What is no query is asked of all times.
+/// Returns the half-open range of record timestamps that a request reads. Metadata requests cover the whole run.
 pub fn looks_at(question: &Question, epoch: i64) -> (i64, i64) {
     match &question.what {
         What::Query { drawn, .. } => match (&drawn.query, drawn.ask) {
@@ -45,7 +45,7 @@ pub fn looks_at(question: &Question, epoch: i64) -> (i64, i64) {
     }
 }
 
-/// The times of all windows that end between two times.
+/// Returns the time range covered by all windows that are evaluated between `start` and `end`.
 fn reach(expr: &MetricExpr, start: i64, end: i64) -> (i64, i64) {
     match expr {
         MetricExpr::Number(_) | MetricExpr::Vector(_) => (end, start),
@@ -58,13 +58,10 @@ fn reach(expr: &MetricExpr, start: i64, end: i64) -> (i64, i64) {
     }
 }
 
-/// Judges an answer. `heard` is `Err` where the question was refused as one that has no answer.
-///
-/// # Errors
-/// What is wrong with it.
+/// Checks a response, and returns a description of the first mismatch. `heard` is `Err` if the node rejected the query.
 pub fn judge(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) -> Result<Judged, String> {
     if heard.is_ok_and(|heard| heard.partial && !question.partial) {
-        return Err("it is partial, which nobody allowed".to_owned());
+        return Err("the response is partial, but the request did not allow that".to_owned());
     }
     match (&question.what, heard) {
         (What::Query { drawn, .. }, Ok(Heard { partial, found: Found::Rows(streams) })) => {
@@ -72,19 +69,19 @@ pub fn judge(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>
                 (Expr::Logs(logs), Ask::Range { limit, forward, .. }) => {
                     Rows { logs, limit, forward, partial: *partial, known }.judge(streams)
                 }
-                (Expr::Logs(_) | Expr::Metric(_), _) => Err("records answer a question for numbers".to_owned()),
+                (Expr::Logs(_) | Expr::Metric(_), _) => Err("got log records for a metric query".to_owned()),
             }
         }
         (What::Query { .. }, heard) => numbers(question, heard, known),
-        (_, Err(why)) => Err(format!("it is refused: {why}")),
+        (_, Err(why)) => Err(format!("the query was rejected: {why}")),
         (what, Ok(heard)) => there_is(what, heard, known),
     }
 }
 
-/// A record by what is shown of it.
+/// The labels, timestamp and line of a returned record.
 type Shown = (Set, i64, String);
 
-/// A record that a query selects.
+/// A record that matches the query.
 struct Selected {
     place: (u32, u64),
     certain: bool,
@@ -103,12 +100,12 @@ impl Rows<'_> {
     fn judge(&self, streams: &[Stream]) -> Result<Judged, String> {
         let count = streams.iter().map(Vec::len).sum::<usize>();
         if count > self.limit {
-            return Err(format!("it shows {count} records, more than {}", self.limit));
+            return Err(format!("got {count} records, more than {}", self.limit));
         }
         for stream in streams {
             let ordered = |pair: &[Shown]| if self.forward { pair[0].1 <= pair[1].1 } else { pair[0].1 >= pair[1].1 };
             if let Some(pair) = stream.windows(2).find(|pair| !ordered(pair)) {
-                return Err(format!("{:?} comes before {:?}", pair[0], pair[1]));
+                return Err(format!("wrong order: {:?} comes before {:?}", pair[0], pair[1]));
             }
         }
         let select = |(record, certain): &(&Record, bool)| {
@@ -128,7 +125,7 @@ impl Rows<'_> {
         Ok(judged)
     }
 
-    /// What is shown against what must be and what may be.
+    /// Checks the returned records against the lower and upper bounds.
     fn between(&self, selected: &[Selected], streams: &[Stream], count: usize) -> Result<Judged, String> {
         let mut expected: BTreeMap<&Shown, (u64, Vec<u64>)> = BTreeMap::new();
         for Selected { place, certain, shown } in selected {
@@ -143,12 +140,12 @@ impl Rows<'_> {
         }
         let may_be = |row: &Shown| expected.get(row).map_or(0, |(_, ids)| ids.len() as u64);
         if let Some((row, times)) = shown.iter().find(|(row, times)| may_be(row) < **times) {
-            return Err(format!("it shows {times} times what it should not: {row:?}"));
+            return Err(format!("got an unexpected or duplicated record {times} times: {row:?}"));
         }
         let times = || rows.iter().map(|(_, time, _)| *time);
         let last = if self.forward { times().max() } else { times().min() };
         let full = count == self.limit;
-        // Of records as old as the last one shown some may be beyond the limit.
+        // Records with the same timestamp as the last returned one may have been cut off by the limit.
         let is_due = |time: i64| match last {
             _ if self.partial => false,
             Some(last) if full && self.forward => time < last,
@@ -159,7 +156,7 @@ impl Rows<'_> {
         for (row, (least, ids)) in &expected {
             let (times, due) = (shown.get(row).copied().unwrap_or(0), is_due(row.1));
             if due && times < *least {
-                return Err(format!("it shows {times} times what was stored {least} times: {row:?}"));
+                return Err(format!("got a record {times} times that was stored {least} times: {row:?}"));
             }
             judged.whole &= *least == ids.len() as u64;
             judged.cut |= !due && times < *least && !self.partial;
@@ -173,13 +170,13 @@ impl Rows<'_> {
     }
 }
 
-/// Without what an error is explained with, which is in nobody's words but the engine's; and whether there was any.
+/// Removes the `__error_details__` label, whose wording is specific to the engine. Also returns whether it was present.
 fn without_details((mut labels, time, line): Shown) -> (Shown, bool) {
     let explained = labels.remove("__error_details__").is_some();
     ((labels, time, line), explained)
 }
 
-/// Whether the records of each set of labels are those expected, in their order.
+/// Checks that each label set has exactly the expected records, in order.
 fn in_place(rows: Vec<Selected>, streams: &[Stream]) -> Result<(), String> {
     let mut expected: BTreeMap<Set, Vec<(i64, String)>> = BTreeMap::new();
     for Selected { shown: (labels, time, line), .. } in rows {
@@ -194,17 +191,17 @@ fn in_place(rows: Vec<Selected>, streams: &[Stream]) -> Result<(), String> {
         }
         shown.entry(labels).or_default().push((time, line));
     }
-    // Errors that are explained in other words are in streams of their own.
+    // Records with different error details are in separate streams, so their relative order is unknown.
     for labels in &explained {
         for rows in [&mut expected, &mut shown] {
             rows.entry(labels.clone()).or_default().sort();
         }
     }
-    if expected == shown { Ok(()) } else { Err(format!("it should be\n{expected:?}\nand is\n{shown:?}")) }
+    if expected == shown { Ok(()) } else { Err(format!("expected\n{expected:?}\nbut got\n{shown:?}")) }
 }
 
 fn numbers(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) -> Result<Judged, String> {
-    let What::Query { drawn, grows, .. } = &question.what else { return Err("it is no query".to_owned()) };
+    let What::Query { drawn, grows, .. } = &question.what else { return Err("the request is not a LogQL query".to_owned()) };
     let possible = || known.records.iter().map(|(record, _)| *record);
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let same = known.records.iter().all(|(_, certain)| *certain);
@@ -215,13 +212,13 @@ fn numbers(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) 
     let least = if same { most.clone() } else { answer(certain(), &drawn.query, drawn.ask) };
     let heard = match (heard, &least, &most) {
         (Err(_), _, Err(_)) => return Ok(Judged { whole: same, ..Judged::default() }),
-        (Err(why), _, Ok(_)) => return Err(format!("it is refused: {why}")),
+        (Err(why), _, Ok(_)) => return Err(format!("the query was rejected: {why}")),
         (Ok(heard), Err(failure), _) if !heard.partial => {
-            return Err(format!("it should fail ({failure:?}), and is {:?}", heard.found));
+            return Err(format!("expected the query to fail ({failure:?}), but got {:?}", heard.found));
         }
         (Ok(heard), _, _) => heard,
     };
-    let Found::Numbers(found) = &heard.found else { return Err(format!("no numbers: {:?}", heard.found)) };
+    let Found::Numbers(found) = &heard.found else { return Err(format!("expected a metric result, but got {:?}", heard.found)) };
     match (least, most) {
         (Ok(_), Ok(most)) if same && !heard.partial => {
             let wrong = differs(possible(), drawn, &most, found);
@@ -236,29 +233,29 @@ fn numbers(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) 
     }
 }
 
-/// Whether no number is below the least nor above the most.
+/// Checks that every value is between its lower and upper bound.
 fn within(least: &Answer, most: Result<&Answer, &Failure>, found: &Answer) -> Result<Judged, String> {
     let number = |value: Option<&f64>| value.copied().unwrap_or(0.0);
     let shown = points(found);
     for (place, least) in &points(least) {
         let found = number(shown.get(place));
         if found < *least && !near(found, *least) {
-            return Err(format!("{place:?} is {found}, and at least {least}"));
+            return Err(format!("{place:?} is {found}, expected at least {least}"));
         }
     }
-    // Where a record that may be there spoils the answer, the others bound it in vain.
+    // There is no upper bound if a possibly stored record makes the query fail.
     let Ok(most) = most else { return Ok(Judged::default()) };
     let most = points(most);
     for (place, found) in &shown {
         let most = number(most.get(place));
         if *found > most && !near(*found, most) {
-            return Err(format!("{place:?} is {found}, and at most {most}"));
+            return Err(format!("{place:?} is {found}, expected at most {most}"));
         }
     }
     Ok(Judged::default())
 }
 
-/// What there is, rather than the records themselves.
+/// Checks the response to a label, series or volume request.
 fn there_is(what: &What, heard: &Heard, known: &Known<'_>) -> Result<Judged, String> {
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let possible = || known.records.iter().map(|(record, _)| *record);
@@ -286,14 +283,14 @@ fn there_is(what: &What, heard: &Heard, known: &Known<'_>) -> Result<Judged, Str
             let least = if heard.partial { nothing } else { volume(certain(), &logs) };
             within(&least, Ok(&volume(possible(), &logs)), found)
         }
-        (_, found) => Err(format!("it is of another kind: {found:?}")),
+        (_, found) => Err(format!("unexpected response type: {found:?}")),
     }
 }
 
 fn selector(text: &str) -> LogExpr {
     match millpond::query::parser::parse(text) {
         Ok(Expr::Logs(logs)) => logs,
-        Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is a selector"),
+        Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is not a selector"),
     }
 }
 
@@ -301,7 +298,7 @@ fn streams<'a>(records: impl Iterator<Item = &'a Record>) -> BTreeSet<&'a Set> {
     records.map(|record| &record.labels).collect()
 }
 
-/// Bytes of lines and metadata by client.
+/// Returns the bytes of lines and metadata per client.
 fn volume<'a>(records: impl Iterator<Item = &'a Record>, logs: &LogExpr) -> Answer {
     let mut bytes: BTreeMap<Set, f64> = BTreeMap::new();
     for record in records.filter(|record| is_of(record, logs)) {
@@ -320,10 +317,10 @@ fn lies_between<T: Ord + std::fmt::Debug>(
     partial: bool,
 ) -> Result<Judged, String> {
     if let Some(missing) = least.difference(found).next().filter(|_| !partial) {
-        return Err(format!("it lacks {missing:?}"));
+        return Err(format!("the response lacks {missing:?}"));
     }
     match found.difference(most).next() {
-        Some(strange) => Err(format!("it holds {strange:?}, which nobody sent")),
+        Some(strange) => Err(format!("the response contains {strange:?}, which was never sent")),
         None => Ok(Judged::default()),
     }
 }

@@ -1,12 +1,8 @@
-//! LogQL asked of the cluster, and the judgement of what it answers, by the naive evaluator over the records that clients
-//! sent.
+//! Generates LogQL queries for a simulated cluster, and checks the responses with the reference evaluator.
 //!
-//! While faults run nobody knows all records that are there: those that were answered as stored before the question must be
-//! in an answer, those that were sent before it came may be. An answer lies between what the evaluator makes of the ones and
-//! of the others, as far as more records never make it smaller; where the two are the same records it is compared whole.
-//! An answer that says it is partial must only not hold too much.
-//!
-//! It does not know who asks, nor which shard holds what.
+//! During faults the exact set of stored records is unknown. Records acknowledged before a query must be in its result, and records sent
+//! before its response may be. For a monotonic query, the result must lie between the reference results for these two sets. If the sets are
+//! equal, the result is compared exactly. A partial response is only checked against the upper bound.
 
 mod draw;
 mod heard;
@@ -25,44 +21,42 @@ pub(crate) use draw::{question, tail};
 pub use heard::{Found, Heard, Stream, heard};
 pub use judge::{Judged, Known, judge, looks_at};
 
-/// Everything that was ever sent lies between these, around a time, in nanoseconds.
+/// All record timestamps are within this many nanoseconds of the start of the run.
 pub const RANGE: i64 = 3_600 * 1_000_000_000;
 
-/// A question and how it is asked.
+/// A query API request.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// What is asked.
     pub what: What,
-    /// Whether the answer may miss a shard.
+    /// Whether the response may omit a shard.
     pub partial: bool,
-    /// Whether what is no label of a stream is to stand beside the line.
+    /// Whether to request structured metadata and parsed labels separately from stream labels.
     pub categorized: bool,
 }
 
-/// What is asked.
+/// The endpoint and arguments of a query API request.
 #[derive(Clone, Debug)]
 pub enum What {
-    /// A query in LogQL.
+    /// A LogQL query.
     Query {
-        /// As it is sent.
         text: String,
-        /// What it is, and when.
+        /// The parsed query and its time range.
         drawn: Box<Drawn>,
-        /// Whether no record more could make any number of the answer smaller.
+        /// Whether the query is monotonic: adding a record never decreases a value in the result.
         grows: bool,
     },
-    /// The names of labels.
+    /// Label names.
     Names,
     /// The values of a label.
     Values(String),
-    /// The streams that a selector finds.
+    /// The streams that match a selector.
     Series(String),
-    /// The bytes of each client's streams, of those that a selector finds.
+    /// Bytes per client, for the streams that match a selector.
     Volume(String),
 }
 
 impl Question {
-    /// The path and the parameters. What is no query is asked of all times around `epoch`.
+    /// Returns the request path and query string. Metadata requests cover the whole time range around `epoch`.
     pub fn uri(&self, epoch: i64) -> String {
         let range = format!("start={}&end={}", epoch - RANGE, epoch + RANGE);
         let mut uri = match &self.what {
@@ -91,10 +85,9 @@ impl Question {
         uri
     }
 
-    /// The headers of the request.
     pub fn headers(&self) -> Vec<(&'static str, &'static str)> {
         let categorize = self.categorized.then_some(("x-loki-response-encoding-flags", "categorize-labels"));
-        // This question has no selector, and would also find the labels of the senders on the stream protocols.
+        // This request has no selector, so without a tenant it would also return the labels of the stream protocol senders.
         let tenant = matches!(self.what, What::Names).then_some(("x-scope-orgid", SINGLE_TENANT));
         categorize.into_iter().chain(tenant).collect()
     }

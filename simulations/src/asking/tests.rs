@@ -1,4 +1,4 @@
-//! Answers that are wrong in one way each, and those that only lack what nobody knows to be there.
+//! Tests the response checker with responses that have one defect each, and with valid responses that omit unacknowledged records.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::workload::line::{self, Fields, Format};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A record for each second from one on.
+/// Returns one record per second, starting at one second.
 fn records(count: u64) -> Vec<Record> {
     let record = |id: u64| Record {
         timestamp: (1 + id as i64) * SECOND,
@@ -30,7 +30,7 @@ fn all(limit: usize) -> Ask {
     Ask::Range { start: 0, end: 100 * SECOND, step: SECOND, limit, forward: true }
 }
 
-/// The body of an answer that shows these records.
+/// Returns a response body with these records.
 fn shows(records: &[&Record]) -> Value {
     let value = |record: &&Record| {
         let beside: serde_json::Map<String, Value> =
@@ -42,9 +42,9 @@ fn shows(records: &[&Record]) -> Value {
     json!({ "status": "success", "data": { "resultType": "streams", "result": [stream] } })
 }
 
-/// What is said of an answer where the last of the records, so many, may be there.
+/// Checks a response, treating the last `open` records as unacknowledged.
 fn said(question: &Question, body: &Value, records: &[Record], open: usize) -> Result<Judged, String> {
-    let heard = heard(question, body.to_string().as_bytes()).expect("an answer to the question");
+    let heard = heard(question, body.to_string().as_bytes()).expect("the response is valid for the query");
     let certain = records.len() - open;
     let records = records.iter().enumerate().map(|(at, record)| (record, at < certain)).collect();
     let mut judged = judge(question, Ok(&heard), &Known { records, placed: false })?;
@@ -53,25 +53,25 @@ fn said(question: &Question, body: &Value, records: &[Record], open: usize) -> R
 }
 
 #[test]
-fn records_that_were_stored_are_shown_and_others_may_be() {
+fn acknowledged_records_are_required_and_others_are_optional() {
     let (records, question) = (records(4), question("{app=\"sim\"} |= \"id\"", all(10), true));
     let judged = |shown: &[&Record], open| said(&question, &shows(shown), &records, open);
-    let [first, second, third, last] = &records[..] else { panic!("four") };
+    let [first, second, third, last] = &records[..] else { panic!("expected four records") };
     let whole = judged(&[first, second, third, last], 0).unwrap();
     assert_eq!((whole.found.len(), whole.missed.len(), whole.whole, whole.cut), (4, 0, true, false));
     let without = judged(&[first, second, third], 1).unwrap();
     assert_eq!((without.found, without.missed, without.whole), (vec![0, 1, 2], vec![3], false));
-    assert!(judged(&[first, second, last], 1).unwrap_err().contains("0 times what was stored 1 times"));
-    assert!(judged(&[first, second, second, third], 1).unwrap_err().contains("2 times what it should not"));
+    assert!(judged(&[first, second, last], 1).unwrap_err().contains("0 times that was stored 1 times"));
+    assert!(judged(&[first, second, second, third], 1).unwrap_err().contains("duplicated record 2 times"));
     assert!(judged(&[second, first, third], 1).unwrap_err().contains("comes before"));
     let strange = Record { line: "id=9 level=info".to_owned(), ..first.clone() };
-    assert!(judged(&[first, &strange, second, third], 1).unwrap_err().contains("1 times what it should not"));
+    assert!(judged(&[first, &strange, second, third], 1).unwrap_err().contains("unexpected or duplicated record 1 times"));
 }
 
 #[test]
-fn a_limit_cuts_off_the_last_and_no_other() {
+fn a_limit_may_only_cut_off_the_last_records() {
     let (records, question) = (records(4), question("{app=\"sim\"}", all(2), true));
-    let [first, second, third, last] = &records[..] else { panic!("four") };
+    let [first, second, third, last] = &records[..] else { panic!("expected four records") };
     let judged = |shown: &[&Record]| said(&question, &shows(shown), &records, 1);
     let cut = judged(&[first, second]).unwrap();
     assert_eq!((cut.found, cut.missed, cut.cut), (vec![0, 1], vec![], true));
@@ -81,7 +81,7 @@ fn a_limit_cuts_off_the_last_and_no_other() {
 }
 
 #[test]
-fn two_records_of_one_time_stand_in_the_order_of_their_places() {
+fn records_with_equal_timestamps_must_be_in_offset_order() {
     let mut records = records(2);
     records[1].timestamp = records[0].timestamp;
     let question = question("{app=\"sim\"} | keep app", all(10), true);
@@ -95,11 +95,11 @@ fn two_records_of_one_time_stand_in_the_order_of_their_places() {
         judge(&question, Ok(&heard), &Known { records, placed: true })
     };
     assert!(judged(shown([0, 1])).unwrap().whole);
-    assert!(judged(shown([1, 0])).unwrap_err().starts_with("it should be"));
+    assert!(judged(shown([1, 0])).unwrap_err().starts_with("expected\n"));
 }
 
 #[test]
-fn a_number_lies_between_what_was_stored_and_what_was_sent() {
+fn a_count_must_be_between_the_acknowledged_and_sent_records() {
     let records = records(4);
     let question = question("sum(count_over_time({app=\"sim\"} | logfmt [9s]))", Ask::Instant(9 * SECOND), true);
     let vector = |number: u64| {
@@ -116,11 +116,11 @@ fn a_number_lies_between_what_was_stored_and_what_was_sent() {
 }
 
 #[test]
-fn a_partial_answer_is_one_that_was_allowed_and_holds_nothing_too_much() {
+fn a_partial_response_must_be_allowed_and_have_no_extra_records() {
     let (records, mut question) = (records(2), question("{app=\"sim\"}", all(10), true));
     let mut body = shows(&[&records[1]]);
     body["partial"] = true.into();
-    assert!(said(&question, &body, &records, 0).unwrap_err().contains("nobody allowed"));
+    assert!(said(&question, &body, &records, 0).unwrap_err().contains("did not allow"));
     question.partial = true;
     assert_eq!(said(&question, &body, &records, 0).unwrap().found, [1]);
     let mut twice = shows(&[&records[1], &records[1]]);
@@ -129,11 +129,11 @@ fn a_partial_answer_is_one_that_was_allowed_and_holds_nothing_too_much() {
 }
 
 #[test]
-fn what_there_is_names_every_stored_stream_and_none_that_nobody_sent() {
+fn label_values_must_include_all_stored_streams_and_no_unsent_ones() {
     let records = records(1);
     let question = Question { what: What::Values("client".to_owned()), partial: false, categorized: false };
     let judged = |values: Value, open| said(&question, &json!({ "data": values }), &records, open);
     assert!(judged(json!(["0"]), 0).is_ok() && judged(json!([]), 1).is_ok());
     assert!(judged(json!([]), 0).unwrap_err().contains("lacks"));
-    assert!(judged(json!(["0", "7"]), 0).unwrap_err().contains("nobody sent"));
+    assert!(judged(json!(["0", "7"]), 0).unwrap_err().contains("never sent"));
 }

@@ -1,4 +1,4 @@
-//! `fuzz`: hostile inputs for one target, by their numbers or for as long as it may take.
+//! `fuzz`: runs generated inputs through one target, for a range of seeds or a CPU time limit.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -18,58 +18,58 @@ use report::Report;
 
 mod report;
 
-/// What one thread of a node has.
+/// The stack size of a node's threads.
 const STACK_BYTES: usize = 2 << 20;
-/// Inputs between two looks at the processor's clock and at the memory.
+/// Number of inputs between checks of CPU time and memory.
 const LOOK_EVERY: u64 = 64;
-/// Between two lines of progress.
+/// Interval between progress lines.
 const TELL_EVERY: Duration = Duration::from_secs(60);
-/// What the process may take at its peak: far above what one input needs, far below what a lie in one might ask for.
+/// Peak memory limit. Far above what one input needs, but far below what a corrupted length field could allocate.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// How often an input that took too long is run again before it counts: the machine may have been busy.
+/// Number of reruns before a slow input is reported, because the host may have been busy.
 const AGAIN: u32 = 3;
-/// An input that takes longer than this, on the wall, is told while it runs.
+/// Wall time after which a running input is reported as stuck.
 const STUCK: Duration = Duration::from_secs(120);
 
-/// Run drawn, hostile inputs through a target; input N of a target is the same in every run
+/// Fuzz a target with generated inputs; input N of a target is the same in every run
 #[derive(ClapArgs, Debug)]
 #[command(group = clap::ArgGroup::new("much").required(true).args(["seeds", "cpu_time"]))]
 #[command(after_help = r#"Examples:
   millpond-simulations fuzz --target parser --seeds 0..100000
   millpond-simulations fuzz --target disk --cpu-time 1h
-  millpond-simulations fuzz --target parser --seeds 4711      a finding, again
+  millpond-simulations fuzz --target parser --seeds 4711      reproduce a finding
 
 Targets:
-  parser      texts as LogQL: what parses prints and parses to the same, errors point into the text
-  evaluator   queries over hostile records: one answer, however records are sealed and shards are ordered
-  push        bodies of pushes with their encodings: what is accepted keeps the bounds and is stored as it was
-  params      parameters of queries: what is accepted travels to a shard and back
-  frames      what nodes send each other: what decodes encodes to the same, and breaks no link, scan or merge
-  disk        damaged files: refused, or read as they were written
-  blocks      sealed blocks with wrong columns: every question ends, and what is read can be written again
-  scan        searches in many records at once: they keep what looking at each keeps
-  reader      files and bodies as people have them: read alike however they are cut, and no field is lost
+  parser      LogQL text: queries round-trip through printing, and error positions are within the text
+  evaluator   queries over unusual records: results do not depend on sealing or shard order
+  push        push bodies and encodings: accepted records respect the limits and are stored unchanged
+  params      query parameters: accepted queries can be sent to a shard and produce valid JSON
+  frames      messages between nodes: they round-trip, and never break a link, a scan or result merging
+  disk        corrupted files: they are rejected or read consistently
+  blocks      sealed blocks with corrupted columns: every scan terminates, and decoded rows round-trip
+  scan        batch searches: they return the same rows as filtering each record
+  reader      log files and bodies: parsing does not depend on chunk boundaries and loses no fields
   otlp, elasticsearch, syslog, forward, splunk, journald, datadog, gelf
-              bodies and streams of that protocol: read as they were written, and alike however they are cut
+              bodies and streams of that protocol: they round-trip, regardless of chunk boundaries
 
-Exit codes: 0 nothing was found, 1 something was, 2 wrong usage."#)]
+Exit codes: 0 no findings, 1 at least one finding, 2 usage error."#)]
 pub(crate) struct Args {
-    /// What to fuzz
+    /// The target to fuzz
     #[arg(long, value_name = "NAME", value_parser = target)]
     target: Target,
-    /// Numbers of the inputs: `A..B`, B not included, or one number
+    /// Input numbers to run: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds)]
     seeds: Option<Range<u64>>,
-    /// Inputs from number `--from` on, for so long on one processor
+    /// Run inputs starting at `--from` until this much CPU time is used
     #[arg(long, value_name = "DURATION", value_parser = millpond_actors::moment::parse_duration)]
     cpu_time: Option<Duration>,
-    /// The first number with --cpu-time
+    /// The first input number, with --cpu-time
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "seeds")]
     from: u64,
-    /// A folder of further good inputs, one a file; the inputs depend on them
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory of additional valid inputs, one per file; changes the generated inputs
+    #[arg(long, value_name = "DIR")]
     corpus: Option<PathBuf>,
-    /// Findings after which to stop
+    /// Stop after this many findings
     #[arg(long, value_name = "N", default_value_t = 10)]
     findings: usize,
     #[command(flatten)]
@@ -78,18 +78,18 @@ pub(crate) struct Args {
 
 fn target(name: &str) -> Result<Target, String> {
     let names = || Target::ALL.map(Target::name).join(", ");
-    Target::of(name).ok_or_else(|| format!("there is no target {name:?}, but {}", names()))
+    Target::of(name).ok_or_else(|| format!("unknown target {name:?}; the targets are {}", names()))
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let corpus = args.corpus.as_deref().map_or(Ok(Vec::new()), read_corpus)?;
-    fs::create_dir_all(&args.folder.out).with_context(|| format!("making {}", args.folder.out.display()))?;
+    fs::create_dir_all(&args.folder.out).with_context(|| format!("creating {}", args.folder.out.display()))?;
     let running = Arc::new(AtomicU64::new(0));
     let fuzzer = Fuzzer::new(args.target, corpus);
     let run = Run::new(args, fuzzer, Arc::clone(&running))?;
     let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(STACK_BYTES).spawn(|| run.all())?;
     watch(&running, || fuzzing.is_finished());
-    let report = fuzzing.join().map_err(|_| anyhow!("the harness itself panicked"))??;
+    let report = fuzzing.join().map_err(|_| anyhow!("the fuzz harness panicked"))??;
     tell!("{report}");
     Ok(if report.findings == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -104,7 +104,7 @@ fn read_corpus(folder: &Path) -> Result<Vec<Vec<u8>>> {
     files.map(|path| fs::read(path).with_context(|| format!("reading {}", path.display()))).collect()
 }
 
-/// Says which input is stuck, should one be: it may never end.
+/// Waits for the fuzzer thread. Reports a stuck input while it is running, because it may never finish.
 fn watch(running: &AtomicU64, is_finished: impl Fn() -> bool) {
     let mut last = (u64::MAX, Instant::now(), false);
     while !is_finished() {
@@ -139,9 +139,9 @@ struct Run {
     fuzzer: Fuzzer,
     out: PathBuf,
     findings_max: usize,
-    /// The number of the input that runs.
+    /// The number of the current input.
     running: Arc<AtomicU64>,
-    /// Holds the same number: what a killed process leaves.
+    /// A file with the same number, which identifies the input if the process is killed.
     now: File,
     report: Report,
 }
@@ -150,7 +150,7 @@ impl Run {
     fn new(args: &Args, fuzzer: Fuzzer, running: Arc<AtomicU64>) -> Result<Self> {
         let (target, much, out, findings_max) = (args.target, Much::of(args), args.folder.out.clone(), args.findings);
         let now = out.join(format!("fuzz-{}.now", target.name()));
-        let now = File::create(&now).with_context(|| format!("making {}", now.display()))?;
+        let now = File::create(&now).with_context(|| format!("creating {}", now.display()))?;
         Ok(Self { target, much, fuzzer, out, findings_max, running, now, report: Report::new(target) })
     }
 
@@ -165,7 +165,7 @@ impl Run {
             if number.is_multiple_of(LOOK_EVERY) {
                 self.report.took(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
                 if self.report.peak_bytes > MEMORY_BYTES_MAX {
-                    let what = format!("the process took {} bytes, or an input shortly before", self.report.peak_bytes);
+                    let what = format!("peak memory reached {} bytes on this input or shortly before", self.report.peak_bytes);
                     self.found(number, &Finding { what, input: String::new(), bytes: Vec::new() })?;
                     break;
                 }
@@ -201,21 +201,21 @@ impl Run {
             self.report.slow(number, least);
             if least > most {
                 let (bytes, least, most) = (tried.input.len(), least.as_millis(), most.as_millis());
-                let what = format!("{bytes} bytes took {least} ms of a processor, at most {most} are allowed");
+                let what = format!("{bytes} bytes took {least} ms of CPU time, but the limit is {most} ms");
                 self.found(number, &tried.finding(&what))?;
             }
         }
         Ok(())
     }
 
-    /// The least processor time of a few runs of an input that took too long on the wall.
+    /// Reruns an input that exceeded the limit in wall time, and returns its lowest CPU time.
     fn again(&mut self, number: u64, tried: &Tried, most: Duration) -> Result<Duration> {
         let mut least = Duration::MAX;
         for _ in 0..AGAIN {
             let began = cpu_time()?;
             let again =
-                self.fuzzer.run(number).map_err(|finding| anyhow!("input {number}, again: {}", finding.what))?;
-            ensure!(again == *tried, "input {number} is not the same again: {again:?} rather than {tried:?}");
+                self.fuzzer.run(number).map_err(|finding| anyhow!("input {number} failed on a rerun: {}", finding.what))?;
+            ensure!(again == *tried, "input {number} is not deterministic: got {again:?} after {tried:?}");
             least = least.min(cpu_time()?.saturating_sub(began));
             if least <= most {
                 break;
@@ -229,7 +229,7 @@ impl Run {
         let path = self.out.join(format!("fuzz-{}-{number}.input", self.target.name()));
         fs::write(&path, &finding.bytes).with_context(|| format!("writing {}", path.display()))?;
         tell!(
-            "FOUND {} input {number}: {}\n{}\n({}; again: {} fuzz --target {} --seeds {number})\n\n",
+            "FOUND {} input {number}: {}\n{}\n({}; reproduce with: {} fuzz --target {} --seeds {number})\n\n",
             self.target.name(),
             finding.what,
             finding.input,
@@ -241,16 +241,16 @@ impl Run {
     }
 }
 
-/// What this thread has used of a processor.
+/// Returns the CPU time of the current thread.
 fn cpu_time() -> Result<Duration> {
-    let text = fs::read_to_string("/proc/thread-self/schedstat").context("reading the time of this thread")?;
+    let text = fs::read_to_string("/proc/thread-self/schedstat").context("reading the CPU time of this thread")?;
     let nanoseconds = text.split_whitespace().next().and_then(|number| number.parse().ok());
-    nanoseconds.map(Duration::from_nanos).ok_or_else(|| anyhow!("no time in {text:?}"))
+    nanoseconds.map(Duration::from_nanos).ok_or_else(|| anyhow!("cannot parse the CPU time in {text:?}"))
 }
 
-/// The most memory that the process had.
+/// Returns the peak resident memory of the process.
 fn peak_bytes() -> Result<u64> {
-    let text = fs::read_to_string("/proc/self/status").context("reading the memory of this process")?;
+    let text = fs::read_to_string("/proc/self/status").context("reading the memory usage of this process")?;
     let kilobytes = text.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    kilobytes.map(|kilobytes: u64| kilobytes << 10).ok_or_else(|| anyhow!("no peak of memory in /proc/self/status"))
+    kilobytes.map(|kilobytes: u64| kilobytes << 10).ok_or_else(|| anyhow!("/proc/self/status has no VmHWM line"))
 }

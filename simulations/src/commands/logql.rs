@@ -1,4 +1,4 @@
-//! `logql`: the query engine against an evaluator that is as simple as it can be.
+//! `logql`: differential test of the query engine against the reference evaluator.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -8,30 +8,29 @@ use clap::Args as ClapArgs;
 use millpond_simulations::naive::check::{self, Report};
 use millpond_simulations::naive::draw;
 
-/// Compare the query engine with a naive evaluator, on drawn records and drawn queries
+/// Compare the query engine with a reference evaluator, on random records and queries
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
-  millpond-simulations logql --seeds 0..5000          100,000 queries
-  millpond-simulations logql --seeds 7 --show 100     everything that differs in one seed
+  millpond-simulations logql --seeds 0..5000          run 100,000 queries
+  millpond-simulations logql --seeds 7 --show 100     print all differences for one seed
 
-Exit codes: 0 all answers agree, 1 some differ, 2 wrong usage."#)]
+Exit codes: 0 all results match, 1 some differ, 2 usage error."#)]
 pub(crate) struct Args {
-    /// Seeds to run, with 20 queries each: `A..B`, B not included, or one number
+    /// Seeds to run, with 20 queries each: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..300")]
     seeds: Range<u64>,
-    /// Differences to print
+    /// Maximum number of differences to print
     #[arg(long, value_name = "N", default_value_t = 10)]
     show: usize,
-    /// Print how often each construct was drawn
+    /// Print how often each LogQL construct was generated
     #[arg(long)]
     count: bool,
-    /// Plant each bug of the query engine in turn instead, and find the first seed that notices it (not in
-    /// a release build)
+    /// Inject each query engine bug in turn, and find the first seed that detects it (debug builds only)
     #[arg(long)]
     mutants: bool,
 }
 
-/// Each planted bug with the first seed of which an answer differs.
+/// Prints the first seed that detects each injected bug.
 #[cfg(debug_assertions)]
 fn mutants(args: &Args) -> Result<ExitCode> {
     let mut all = true;
@@ -47,7 +46,7 @@ fn mutants(args: &Args) -> Result<ExitCode> {
         all &= found.is_some();
         match found {
             Some(difference) => tell!("{name:<28} seed {:>4}  {}\n", difference.seed, difference.query),
-            None => tell!("{name:<28} was not found\n"),
+            None => tell!("{name:<28} was not detected\n"),
         }
     }
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -55,7 +54,7 @@ fn mutants(args: &Args) -> Result<ExitCode> {
 
 #[cfg(not(debug_assertions))]
 fn mutants(_: &Args) -> Result<ExitCode> {
-    anyhow::bail!("no bug can be planted: {}", super::mutants::HOW_TO_BUILD)
+    anyhow::bail!("cannot inject bugs: {}", super::mutants::HOW_TO_BUILD)
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
@@ -87,7 +86,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let rarest =
         draw::constructs().into_iter().map(|name| (total.constructs.get(&name).copied().unwrap_or(0), name)).min();
     tell!("queries    {}\n", total.queries);
-    tell!("answers    {} hold something, {} are failures on both sides\n", total.found, total.failed);
+    tell!("results    {} non-empty, {} failed in both evaluators\n", total.found, total.failed);
     if let Some((count, name)) = rarest {
         tell!("rarest     {name}, {count} times\n");
     }

@@ -1,4 +1,4 @@
-//! `meta`: whether a seed does the same twice, byte for byte. What this finds is a fault of the simulation itself.
+//! `meta`: checks that the simulation is deterministic. A failure here is a bug in the simulation.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -15,17 +15,18 @@ use super::{FolderArgs, NodesArgs};
 use crate::children::{ChildrenArgs, Ending, Verdict};
 use crate::failure;
 
-/// Run each seed in two processes and compare their traces byte by byte
+/// Check determinism: run each seed in two processes and compare the traces byte by byte
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations meta --seeds 0..20
   millpond-simulations meta --seeds 7 --nodes 5
 
-The first line that differs is printed, and both traces are kept; traces that are alike are removed. A promise that is
-broken the same way twice is no failure here.
-Exit codes: 0 all traces are alike, 1 some differ or a process died or hung, 2 wrong usage."#)]
+If two traces differ, the first differing line is printed and both files are kept. Identical traces are deleted.
+A seed that has the same violation in both runs passes this check.
+
+Exit codes: 0 all traces are identical, 1 some differ or a process died or hung, 2 usage error."#)]
 pub(crate) struct Args {
-    /// Seeds to run: `A..B`, B not included, or one number
+    /// Seeds to run: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..20")]
     seeds: Range<u64>,
     #[command(flatten)]
@@ -36,7 +37,7 @@ pub(crate) struct Args {
     folder: FolderArgs,
 }
 
-/// What came of two runs of one case.
+/// The result of comparing two runs of one case.
 enum Twice {
     Alike { verdict: Verdict },
     Differ(String),
@@ -44,7 +45,7 @@ enum Twice {
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let folder = &args.folder.out;
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
     let count = args.seeds.end - args.seeds.start;
     let bar = super::progress(count, "seeds");
     let (mut alike, mut broken, mut differing, mut trouble) = (0_u64, 0_u64, 0_u64, None);
@@ -70,7 +71,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     );
     bar.finish_and_clear();
     trouble.map_or(Ok(()), Err)?;
-    tell!("{alike} seeds did the same twice, {differing} did not; {broken} broke a promise the same way twice\n");
+    tell!("{alike} seeds were deterministic, {differing} were not; {broken} had the same violation in both runs\n");
     Ok(if differing == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -87,20 +88,20 @@ fn twice(args: &Args, case: &Case) -> Result<Twice> {
         }
     }
     let ([first, second], [Ending::Played(one), Ending::Played(other)]) = (&paths, endings.as_slice()) else {
-        let failed = endings.iter().find(|ending| !matches!(ending, Ending::Played(_))).expect("one was not played");
+        let failed = endings.iter().find(|ending| !matches!(ending, Ending::Played(_))).expect("one of the runs has no report");
         return Ok(Twice::Differ(failure::describe(case, failed, &failure::run_again(case))));
     };
     if let Some(difference) = difference(first, second)? {
         return Ok(Twice::Differ(difference));
     }
     if one.report != other.report {
-        return Ok(Twice::Differ(format!("the traces are alike, the reports differ:\n  {one:?}\n  {other:?}")));
+        return Ok(Twice::Differ(format!("the traces are identical, but the reports differ:\n  {one:?}\n  {other:?}")));
     }
     paths.iter().try_for_each(|path| fs::remove_file(path).with_context(|| format!("removing {}", path.display())))?;
     Ok(Twice::Alike { verdict: endings[0].verdict() })
 }
 
-/// The first line in which two files differ, in words.
+/// Describes the first line in which two files differ, if any.
 fn difference(first: &Path, second: &Path) -> Result<Option<String>> {
     let (mut one, mut other) = (open(first)?, open(second)?);
     let (mut line, mut its, mut theirs) = (0_u64, Vec::new(), Vec::new());
@@ -112,7 +113,7 @@ fn difference(first: &Path, second: &Path) -> Result<Option<String>> {
         other.read_until(b'\n', &mut theirs).with_context(|| format!("reading {}", second.display()))?;
         if its != theirs {
             let show = |line: &[u8]| match line {
-                [] => "(nothing: it ends here)".to_owned(),
+                [] => "(end of file)".to_owned(),
                 [..] => String::from_utf8_lossy(line).trim_end().to_owned(),
             };
             return Ok(Some(format!(
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_that_differs_is_told_also_where_one_trace_ends() {
+    fn the_first_differing_line_is_reported_even_if_one_trace_ends_early() {
         let folder = tempfile::tempdir().unwrap();
         let file = |name: &str, text: &str| {
             let path = folder.path().join(name);
@@ -150,6 +151,6 @@ mod tests {
         let told = difference(&trace, &file("c", "one\nzwei\nthree\n")).unwrap().unwrap();
         assert!(told.starts_with("line 2 differs\n") && told.contains("    two\n") && told.ends_with("zwei"), "{told}");
         let told = difference(&file("d", "one\ntwo\n"), &trace).unwrap().unwrap();
-        assert!(told.starts_with("line 3 differs\n") && told.contains("(nothing: it ends here)"), "{told}");
+        assert!(told.starts_with("line 3 differs\n") && told.contains("(end of file)"), "{told}");
     }
 }

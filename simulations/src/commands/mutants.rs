@@ -1,4 +1,4 @@
-//! `mutants`: planted bugs, and the first seed that finds each. A simulator is trusted as far as this table.
+//! `mutants`: injects known bugs and finds the first seed that detects each. This measures how well the simulation finds bugs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,13 +16,13 @@ use crate::failure;
 
 #[cfg(debug_assertions)]
 use millpond::mutant::{NAMES, OF_BLOCKS};
-/// A release build has none.
+/// Release builds have no mutants.
 #[cfg(not(debug_assertions))]
 const NAMES: &[&str] = &[];
 #[cfg(not(debug_assertions))]
 const OF_BLOCKS: &[&str] = &[];
 
-/// Of `--fast`: each is found early, and each by another oracle.
+/// The mutants for `--fast`. Each is detected by an early seed, and by a different oracle.
 const FAST: [&str; 8] = [
     "ack-before-sync",
     "dropped-record-acknowledged",
@@ -33,32 +33,33 @@ const FAST: [&str; 8] = [
     "offsets-reused",
     "tail-skips",
 ];
-pub(crate) const HOW_TO_BUILD: &str = "a release build has none: leave `--release` out";
-/// Seeds of `--fast`.
+pub(crate) const HOW_TO_BUILD: &str = "release builds have no mutants; build without `--release`";
+/// Maximum number of seeds with `--fast`.
 const FAST_SEEDS_MAX: u64 = 40;
 
-/// Plant each bug in turn and find the first seed that notices it
+/// Inject each known bug in turn and find the first seed that detects it
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Examples (not in a release build, which has no planted bugs):
-  mutants                                every bug but those of blocks, until the first seed that finds it
-  mutants --count                        and by how many of 200 seeds it is found
-  mutants --only read-without-index      one of them
+#[command(after_help = r#"Examples (debug builds only; release builds have no mutants):
+  mutants                                find the first detecting seed for every bug except the block bugs
+  mutants --count                        also count how many of 200 seeds detect each bug
+  mutants --only read-without-index      test one bug
   run --seed 3 --mutant read-without-index
 
-A seed has found a bug if a promise is broken with it and kept without it. A process that dies or hangs has found
-nothing: an assertion in the code that was altered proves nothing about the oracles.
-Exit codes: 0 every bug was found, 1 one was not or this build has none, 2 wrong usage."#)]
+A seed detects a bug if it violates an invariant with the bug and passes without it. A process that dies or hangs does
+not count, because an assertion in the mutated code says nothing about the simulation's own checks.
+
+Exit codes: 0 every bug was detected, 1 one was not or this build has no mutants, 2 usage error."#)]
 pub(crate) struct Args {
-    /// This bug alone
+    /// Inject only this bug
     #[arg(long, value_name = "NAME")]
     only: Option<String>,
-    /// Seeds to try for each, from 0 on
+    /// Number of seeds to try per bug, starting at 0
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     seeds_max: u64,
-    /// A few bugs, with fewer seeds
+    /// Test only a few bugs, with fewer seeds
     #[arg(long, conflicts_with = "only")]
     fast: bool,
-    /// Go on after the first seed that finds it, and count
+    /// Run all seeds and count how many detect each bug
     #[arg(long)]
     count: bool,
     #[command(flatten)]
@@ -67,16 +68,16 @@ pub(crate) struct Args {
     children: ChildrenArgs,
 }
 
-/// Whether this build can plant a bug of this name.
+/// Fails unless this build has a mutant with the given name.
 pub(crate) fn known(name: &str) -> Result<()> {
-    ensure!(cfg!(debug_assertions), "no bug can be planted: {}", HOW_TO_BUILD);
-    ensure!(NAMES.contains(&name), "there is no mutant {name}; there are {}", NAMES.join(", "));
+    ensure!(cfg!(debug_assertions), "cannot inject bugs: {}", HOW_TO_BUILD);
+    ensure!(NAMES.contains(&name), "unknown mutant {name}; the mutants are {}", NAMES.join(", "));
     Ok(())
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     if !cfg!(debug_assertions) {
-        bail!("no bug can be planted: {}", HOW_TO_BUILD);
+        bail!("cannot inject bugs: {}", HOW_TO_BUILD);
     }
     let names: Vec<&str> = match &args.only {
         Some(name) => {
@@ -93,7 +94,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         let found = hunt.find(name)?;
         eprintln!(
             "{name}: {}",
-            found.first.as_ref().map_or("not found".to_owned(), |(seed, _)| format!("seed {seed}"))
+            found.first.as_ref().map_or("not detected".to_owned(), |(seed, _)| format!("seed {seed}"))
         );
         rows.push((name, found));
     }
@@ -102,21 +103,21 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What came of one bug.
+/// The detection results for one mutant.
 #[derive(Debug, Default)]
 struct Found {
-    /// The first seed that finds it, and the promise that it finds broken.
+    /// The first seed that detects it, and the violation.
     first: Option<(u64, String)>,
-    /// Seeds that find it.
+    /// Number of seeds that detect it.
     hits: u64,
-    /// Seeds whose process died or hung.
+    /// Number of seeds whose process died or hung.
     lost: u64,
 }
 
 struct Hunt<'a> {
     args: &'a Args,
     seeds_max: u64,
-    /// Whether each promise is kept without any bug, by seed.
+    /// Caches whether each seed passes without a mutant.
     holds: BTreeMap<u64, bool>,
 }
 
@@ -140,7 +141,8 @@ impl Hunt<'_> {
         Ok(found)
     }
 
-    /// The next seeds that break a promise, and where to go on: after the first of them, or at the end where all count.
+    /// Runs seeds starting at `from` until one has a violation, or all of them with `--count`. Returns the violations by seed and the next
+    /// seed to run.
     fn broken(&self, name: &str, from: u64, found: &mut Found) -> Result<(BTreeMap<u64, String>, u64)> {
         let bar = super::progress(self.seeds_max, "seeds");
         bar.set_position(from);
@@ -182,14 +184,14 @@ impl Hunt<'_> {
         let case = draw::draw(seed, self.args.cluster.nodes);
         let holds = self.args.children.play(&super::run_arguments(&case))?.verdict() == Verdict::Held;
         if !holds {
-            eprintln!("seed {seed} fails without any mutant: it counts for none ({})", failure::run_again(&case));
+            eprintln!("seed {seed} is ignored because it also fails without a mutant ({})", failure::run_again(&case));
         }
         self.holds.insert(seed, holds);
         Ok(holds)
     }
 }
 
-/// The table, a row for each bug. With how many seeds hits were counted, if they were.
+/// Formats a table with one row per mutant. `counted` is the number of seeds, if hits were counted.
 fn table(rows: &[(&str, Found)], counted: Option<u64>) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).chain(["mutant".len()]).max().unwrap_or(0);
     let mut text = String::new();
@@ -198,7 +200,7 @@ fn table(rows: &[(&str, Found)], counted: Option<u64>) -> String {
     for (name, found) in rows {
         let (seed, violation) = match &found.first {
             Some((seed, violation)) => (seed.to_string(), violation.as_str()),
-            None => ("-".to_owned(), "none was found"),
+            None => ("-".to_owned(), "not detected"),
         };
         let lost = if found.lost > 0 { format!(" ({} died or hung)", found.lost) } else { String::new() };
         let of = hits(format!("{}/{}", found.hits, counted.unwrap_or(0)));
@@ -212,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_has_a_row_for_each_bug_and_says_which_was_not_found() {
+    fn the_table_has_a_row_per_mutant_and_marks_undetected_ones() {
         let rows = [
             ("short", Found { first: Some((12, "a record is gone".to_owned())), hits: 41, lost: 2 }),
             ("a-longer-name", Found::default()),
@@ -221,18 +223,18 @@ mod tests {
             table(&rows, None),
             "mutant          seed  violation\n\
              short             12  a record is gone (2 died or hung)\n\
-             a-longer-name      -  none was found\n"
+             a-longer-name      -  not detected\n"
         );
         assert_eq!(
             table(&rows, Some(200)),
             "mutant          seed      hits  violation\n\
              short             12    41/200  a record is gone (2 died or hung)\n\
-             a-longer-name      -     0/200  none was found\n"
+             a-longer-name      -     0/200  not detected\n"
         );
     }
 
     #[test]
-    fn the_fast_ones_exist() {
+    fn the_fast_mutants_exist() {
         assert!(FAST.iter().all(|name| NAMES.contains(name)), "{FAST:?} of {NAMES:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! `replay`: one plan from a file, in this process.
+//! `replay`: runs a plan file in this process.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,17 +9,18 @@ use clap::Args as ClapArgs;
 use super::PlayArgs;
 use crate::failure;
 
-/// Play a plan from a file and say whether every promise was kept
+/// Run a plan file and check all invariants
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations replay target/simulations/seed-7.json
   millpond-simulations replay target/simulations/shrunk-seed-7.json --trace seed-7.trace
 
-A plan is JSON: seed, nodes, knobs and faults. `sweep` leaves one for each seed that failed, `shrink` a smaller one. It may
-be edited: a fault left out, moved or added.
-Exit codes: 0 every promise was kept, 1 one was broken or the file is no plan, 2 wrong usage."#)]
+A plan is a JSON file with the seed, node count, knobs and faults. `sweep` saves one for each failing seed, and `shrink`
+saves a minimized one. You can edit a plan to remove, move or add faults.
+
+Exit codes: 0 passed, 1 an invariant was violated or the file is not a valid plan, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The plan
+    /// The plan file
     #[arg(value_name = "PLAN")]
     plan: PathBuf,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `run`: one seed, in this process.
+//! `run`: runs one seed in this process.
 
 use std::process::ExitCode;
 
@@ -10,23 +10,24 @@ use millpond_simulations::draw;
 use super::{NodesArgs, PlayArgs};
 use crate::failure;
 
-/// Run one seed and say whether every promise was kept
+/// Run one seed and check all invariants
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations run --seed 7
   millpond-simulations run --seed 7 --nodes 5 --trace seed-7.trace
-  millpond-simulations run --seed 7 --mutant ack-before-sync       with a planted bug, see `mutants --help`
+  millpond-simulations run --seed 7 --mutant ack-before-sync       inject a bug, see `mutants --help`
 
-The seed draws the knobs and the plan of faults, and decides everything that happens: the same seed gives the same trace,
-byte for byte, on every machine. A failure shows all of that, the last lines of the trace, and this command.
-Exit codes: 0 every promise was kept, 1 one was broken, 2 wrong usage."#)]
+The seed determines the knobs, the faults and everything else in the run, so it gives a byte-identical trace on every
+host. A failure prints the knobs, the faults, the end of the trace and the command that reproduces it.
+
+Exit codes: 0 passed, 1 an invariant was violated, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The seed
+    /// The seed to run
     #[arg(long, value_name = "N")]
     seed: u64,
     #[command(flatten)]
     cluster: NodesArgs,
-    /// Plant this bug first, to see it found
+    /// Inject this bug, to test that the simulation detects it
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `shrink`: the smallest plan that still fails in the same way.
+//! `shrink`: finds the smallest plan that still fails in the same way.
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -16,31 +16,32 @@ use super::NodesArgs;
 use crate::children::{ChildrenArgs, Ending, Verdict};
 use crate::failure;
 
-/// Find the fewest faults that still fail, and write them as a plan
+/// Minimize a failing case and save it as a plan
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations shrink --seed 7
   millpond-simulations shrink target/simulations/seed-7.json --out simulations/plans/lost-vote.json
 
-Faults are left out by delta debugging, then the time is made shorter and clients fewer. Each attempt is a process.
-A smaller plan counts as the same failure if it ends alike: a promise is broken, the process dies, or it hangs.
-Exit codes: 0 a plan that fails was written, 1 the case does not fail or an attempt could not be made, 2 wrong usage."#)]
+Removes faults by delta debugging, then shortens the run and removes clients. Each attempt runs in its own process.
+A smaller plan is kept if it fails in the same way as the original: a violation, a process that dies, or a hang.
+
+Exit codes: 0 a failing plan was saved, 1 the case passes or an attempt could not be run, 2 usage error."#)]
 pub(crate) struct Args {
-    /// The plan that fails
+    /// The failing plan file
     #[arg(value_name = "PLAN", required_unless_present = "seed", conflicts_with = "seed")]
     plan: Option<PathBuf>,
-    /// The seed that fails, instead of a plan
+    /// A failing seed, instead of a plan file
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     #[command(flatten)]
     cluster: NodesArgs,
-    /// The bug that is planted, with --seed
+    /// The bug to inject, with --seed
     #[arg(long, value_name = "NAME", requires = "seed")]
     mutant: Option<String>,
-    /// Where the shrunk plan is written; target/simulations/shrunk-seed-N.json if not given
+    /// Output file for the minimized plan (default: target/simulations/shrunk-seed-N.json)
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Runs to make at most
+    /// Maximum number of runs
     #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     attempts: u32,
     #[command(flatten)]
@@ -51,13 +52,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let case = match (&args.plan, args.seed) {
         (Some(plan), _) => super::read_case(plan)?,
         (None, Some(seed)) => Case { mutant: args.mutant.clone(), ..draw::draw(seed, args.cluster.nodes) },
-        (None, None) => unreachable!("clap wants one of the two"),
+        (None, None) => unreachable!("clap requires a plan or a seed"),
     };
     let folder = tempfile::tempdir()?;
     let ending = play(args, folder.path(), "first", &case)?;
     let verdict = ending.verdict();
     if verdict == Verdict::Held {
-        bail!("nothing to shrink: every promise was kept");
+        bail!("nothing to shrink: the case passes");
     }
     let faults = case.faults.len();
     eprintln!("seed {} with {faults} faults: {}", case.seed, failure::first_violation(&ending));
@@ -73,26 +74,26 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         None => failure::keep(Path::new("target/simulations"), "shrunk-", &shrunk.case)?,
     };
     tell!("{}", failure::describe(&shrunk.case, &attempts.last, &failure::replay_again(&path)));
-    let state = if shrunk.least { "no smaller one fails" } else { "attempts were spent, there may be a smaller one" };
+    let state = if shrunk.least { "no smaller case fails" } else { "ran out of attempts, a smaller case may exist" };
     tell!("shrunk     {faults} faults to {} in {} attempts: {state}\n", shrunk.case.faults.len(), shrunk.attempts);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Plays a plan in a process.
+/// Runs a case in a child process.
 fn play(args: &Args, folder: &Path, name: &str, case: &Case) -> Result<Ending> {
     let path = folder.join(format!("{name}.json"));
     failure::write(&path, case)?;
     args.children.play(&["replay".into(), path.into()])
 }
 
-/// Attempts in processes, several at once.
+/// Runs shrink candidates in parallel child processes.
 struct Attempts<'a> {
     args: &'a Args,
     folder: TempDir,
-    /// How the case fails.
+    /// How the original case fails.
     verdict: Verdict,
     bar: ProgressBar,
-    /// How the smallest case so far ended.
+    /// The result of the smallest failing case so far.
     last: Ending,
     batch: u64,
 }

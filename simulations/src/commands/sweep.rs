@@ -1,4 +1,4 @@
-//! `sweep`: many seeds, each in a process of its own, and what they came to together.
+//! `sweep`: runs many seeds in child processes and summarizes the results.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,20 +17,21 @@ use super::{FolderArgs, NodesArgs};
 use crate::children::{ChildrenArgs, Ending, Verdict, processor_time};
 use crate::failure;
 
-/// Run many seeds, each in a process of its own, on all cores
+/// Run many seeds in parallel, each in its own process
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations sweep --seeds 0..2000
   millpond-simulations sweep --seeds 0..500 --nodes 5 --jobs 2
-  millpond-simulations sweep --require "disk full"               fails if no seed reaches that
-  millpond-simulations replay target/simulations/seed-7.json     a failure, again
+  millpond-simulations sweep --require "disk full"               fail if no seed reaches this event
+  millpond-simulations replay target/simulations/seed-7.json     rerun a saved failure
 
-Each failed case is left as a plan in a file. The first failures are shown in full at the end, after what all runs
-came to: rare things that were seen, and those that never were, which no oracle can have watched.
-Exit codes: 0 every promise was kept, 1 one was broken, a process died or hung, or a required event was never seen,
-2 wrong usage."#)]
+Each failing case is saved as a plan file. The summary lists how often each coverage event occurred, and which events
+were never reached and so were not tested. The first failures are printed in full after it.
+
+Exit codes: 0 all seeds passed, 1 an invariant was violated, a process died or hung, or a required event was not
+reached, 2 usage error."#)]
 pub(crate) struct Args {
-    /// Seeds to run: `A..B`, B not included, or one number
+    /// Seeds to run: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..100")]
     seeds: Range<u64>,
     #[command(flatten)]
@@ -39,10 +40,10 @@ pub(crate) struct Args {
     children: ChildrenArgs,
     #[command(flatten)]
     folder: FolderArgs,
-    /// Failures to show in full, those of the lowest seeds
+    /// Number of failures to print in full, lowest seeds first
     #[arg(long, value_name = "N", default_value_t = 3)]
     show: usize,
-    /// Fail unless some seed reaches this rare event; may be given several times
+    /// Fail unless some seed reaches this coverage event; may be repeated
     #[arg(long, value_name = "EVENT", value_parser = PossibleValuesParser::new(RARE), hide_possible_values = true)]
     require: Vec<String>,
 }
@@ -86,13 +87,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let unreached = tally.unreached(&args.require);
     for event in &unreached {
         tell!(
-            "\nno seed reached `{event}`, which is required: run more seeds, or change the draws so that they reach it"
+            "\nno seed reached the required event `{event}`: run more seeds, or change the case generator to reach it"
         );
     }
     Ok(if tally.failures.is_empty() && unreached.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What a sweep took.
+/// The resources that a sweep used.
 #[derive(Debug)]
 struct Spent {
     processor: Duration,
@@ -100,7 +101,7 @@ struct Spent {
     jobs: usize,
 }
 
-/// What all runs came to.
+/// The aggregated results of all runs.
 #[derive(Debug, Default)]
 struct Tally {
     held: u64,
@@ -124,7 +125,7 @@ impl Tally {
         }
     }
 
-    /// Those of these events that no run has seen.
+    /// Returns the given events that no run has reached.
     fn unreached<'a>(&self, events: &'a [String]) -> Vec<&'a String> {
         events.iter().filter(|event| self.seen.get(*event).is_none_or(|count| *count == 0)).collect()
     }
@@ -137,13 +138,13 @@ impl Tally {
         let ran = self.held + self.failures.len() as u64;
         let simulated = self.virtual_ms as f64 / 1e3;
         let processor = spent.processor.as_secs_f64();
-        // A sweep of a moment has used no tick of the processor's clock yet.
+        // A very short sweep may measure zero CPU time.
         let per_second = |amount: f64| amount / processor.max(0.01);
         let mut text = String::new();
         let _ = writeln!(text, "seeds      {ran} of {}..{}, {nodes} nodes", seeds.start, seeds.end);
         let _ = writeln!(
             text,
-            "outcome    {} held, {} broke a promise, {} died, {} hung",
+            "outcome    {} passed, {} violated an invariant, {} died, {} hung",
             self.held,
             self.count(Verdict::Broken),
             self.count(Verdict::Died),
@@ -152,11 +153,11 @@ impl Tally {
         let _ = writeln!(text, "simulated  {simulated:.0} s");
         let _ = writeln!(
             text,
-            "processor  {processor:.1} s of all processes: {:.1} seeds and {:.0} simulated seconds in each",
+            "cpu        {processor:.1} s in total: {:.1} seeds and {:.0} simulated seconds per CPU second",
             per_second(ran as f64),
             per_second(simulated)
         );
-        let _ = writeln!(text, "wall       {:.1} s, {} processes at once", spent.wall.as_secs_f64(), spent.jobs);
+        let _ = writeln!(text, "wall       {:.1} s, {} parallel processes", spent.wall.as_secs_f64(), spent.jobs);
         for (name, count) in self.seen.iter().filter(|(_, count)| **count > 0) {
             let _ = writeln!(text, "seen       {count:>10} {name}");
         }
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_summary_counts_runs_by_how_they_ended_and_lists_what_was_never_seen() {
+    fn the_summary_counts_runs_by_outcome_and_lists_unreached_events() {
         let mut tally = Tally::default();
         let runs = [
             played(1, &[], &[("elections", 3), ("credit stalls", 0)]),
@@ -201,10 +202,10 @@ mod tests {
         assert_eq!(
             text,
             "seeds      4 of 0..10, 3 nodes\n\
-             outcome    1 held, 1 broke a promise, 1 died, 1 hung\n\
+             outcome    1 passed, 1 violated an invariant, 1 died, 1 hung\n\
              simulated  60 s\n\
-             processor  2.0 s of all processes: 2.0 seeds and 30 simulated seconds in each\n\
-             wall       1.0 s, 2 processes at once\n\
+             cpu        2.0 s in total: 2.0 seeds and 30 simulated seconds per CPU second\n\
+             wall       1.0 s, 2 parallel processes\n\
              seen                7 elections\n\
              never seen            credit stalls\n"
         );

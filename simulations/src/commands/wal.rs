@@ -1,4 +1,4 @@
-//! `wal`: the log of one node against a model of it.
+//! `wal`: tests one WAL against a model.
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -7,15 +7,15 @@ use anyhow::{Context as _, Result};
 use clap::Args as ClapArgs;
 use millpond_simulations::wal;
 
-/// Run the log of one node on a disk that loses, tears and flips
+/// Test the WAL on a disk with lost writes, torn writes and bit flips
 #[derive(ClapArgs, Debug)]
 #[command(after_help = r#"Examples:
   millpond-simulations wal --seeds 0..1000
   millpond-simulations wal --seeds 7 --steps 3000
 
-Exit codes: 0 the log kept what was flushed, 1 it did not, 2 wrong usage."#)]
+Exit codes: 0 the WAL matched the model, 1 it did not, 2 usage error."#)]
 pub(crate) struct Args {
-    /// Seeds to run: `A..B`, B not included, or one number
+    /// Seeds to run: `A..B` (B is excluded) or a single number
     #[arg(long, value_name = "A..B", value_parser = super::seeds, default_value = "0..100")]
     seeds: Range<u64>,
     /// Steps per seed
@@ -33,6 +33,6 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         bar.inc(1);
     }
     bar.finish_and_clear();
-    tell!("{count} seeds held: {total:?}\n");
+    tell!("{count} seeds passed: {total:?}\n");
     Ok(ExitCode::SUCCESS)
 }

@@ -1,14 +1,12 @@
-//! Tokens and limits: in half of the seeds operators give out a few tokens, take some of them back, and limit a tenant.
+//! Generates access control operations. In half of the seeds, operators create a few tokens, revoke some, and rate-limit a tenant.
 
 use super::Dice;
 use crate::case::{Operation, Planned};
 
-/// From when on: mostly the cluster has formed.
+/// Earliest operation time. The cluster has usually formed by then.
 const FROM_MS: u64 = 2_000;
-/// Tokens at most.
 const TOKENS_MAX: u64 = 4;
 
-/// What operators do about access.
 pub(super) fn draw(seed: u64, busy_ms: u64) -> Vec<Planned> {
     let mut dice = Dice::new(seed, "access");
     if dice.one_in(2) {
@@ -25,7 +23,7 @@ pub(super) fn draw(seed: u64, busy_ms: u64) -> Vec<Planned> {
     }
     let operation = Operation::LimitTenant { rate: dice.scaled(100, 100_000) };
     planned.push(Planned { at_ms: dice.between(FROM_MS, busy_ms), operation });
-    // The plan ends before `busy_ms`: from then on the cluster is left alone.
+    // No operation may start during convergence, which begins at `busy_ms`.
     planned.retain(|planned| planned.at_ms < busy_ms);
     planned
 }

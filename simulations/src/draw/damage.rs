@@ -1,26 +1,25 @@
-//! The faults that do not heal by themselves, where replicas stay where they are: a node that is lost, one that is wiped,
-//! and bits that turn over at rest. Where nodes come and go only the bits are drawn here, and whether a node may be lost
-//! is looked at when it is due (`crate::membership`), as is whether a bit may turn.
+//! Generates permanent faults: lost nodes, wiped nodes and bit flips.
 //!
-//! What is promised: an acknowledged record is durable on a majority of its shard's replicas, and survives any minority
-//! of disks. So each of these faults may cost a copy, and too many of them the last one. What can destroy the last
-//! copy, and is left out:
+//! In cases with membership changes, only the bit flips are used, and `crate::membership` decides at injection time whether a fault is
+//! safe.
 //!
-//! - damage to more than a minority of the replicas of one shard. Which of them hold a record is not known to the plan:
-//!   the majority that acknowledged may be just those that are damaged, whatever order the damage comes in and whether
-//!   it is repaired in between. With three replicas that leaves one damaged node for each shard. In a cluster of three
-//!   nodes that is one node; in one of five, two nodes that share no shard;
-//! - damage to more than a minority of the metadata group's voters, for the same reason.
+//! Millpond guarantees that an acknowledged record is durable on a majority of its shard's replicas, and survives the loss of any minority
+//! of disks. So the generator never damages:
 //!
-//! A flipped bit counts as much as a lost disk here, since the file it lies in may hold the one other copy. Several
-//! flips on one node count once: they never reach another node. A node has one sort of damage: what is lost or wiped
-//! has nothing left to flip.
+//! - more than a minority of a shard's replicas. The damaged replicas could be exactly the majority that acknowledged a record, whatever
+//!   the order of the faults and repairs. With three replicas this allows one damaged node per shard: one node in a cluster of three, or
+//!   two nodes that share no shard in a cluster of five.
+//! - more than a minority of the metadata group's voters, for the same reason.
 //!
-//! Everything else may be combined with it and with itself, on all nodes at once, as it costs only what was never synced:
-//! power failures in all variants, failed syncs (the node ends and acknowledged nothing of it), full and slow disks.
+//! A bit flip counts as a lost disk, because the affected file may hold the only other copy of a record. Several flips on one node count
+//! once, because they never spread to other nodes. Each node gets one kind of damage, since a lost or wiped node has nothing left to
+//! corrupt.
 //!
-//! Where a node is lost or wiped, no fault comes before the cluster has formed: all nodes must meet once for that, and
-//! a node that goes earlier keeps the others waiting for ever, as it should.
+//! All other faults only lose unsynced data, so they can be combined freely, even on all nodes at once: power failures, failed syncs (the
+//! node exits without acknowledging the write), and full or slow disks.
+//!
+//! If a node is lost or wiped, no fault occurs before the cluster has formed. Formation requires all nodes, so an earlier loss would
+//! correctly block it forever.
 
 use std::collections::BTreeSet;
 
@@ -31,27 +30,27 @@ use millpond::placement::{ReplicaIds, ShardMap, plan_initial};
 use super::Dice;
 use crate::case::{Fault, FileKind, Operation, Planned, Timed};
 
-/// Replicas of a shard, where there are as many nodes.
+/// The replication factor, if there are enough nodes.
 const COPIES: usize = 3;
-/// By then a cluster without faults has formed and placed its shards, whatever the knobs.
+/// The time by which a fault-free cluster has formed and placed its shards, for any knobs.
 pub(super) const FORMED_MS: u64 = 6_000;
-/// Flips on one node.
+/// Maximum bit flips per node.
 const FLIPS_MAX: u64 = 4;
-/// Flips before one move.
+/// Bit flips per node before each move.
 const FLIPS_BEFORE_MOVE: u64 = 2;
-/// How long before a move they come at most: soon enough that nobody has repaired them.
+/// Maximum time between these flips and the move. It is short so that they are not repaired first.
 const BEFORE_MOVE_MS: u64 = 1_000;
 
-/// Where the placer puts the shards of a cluster of nodes 1, 2, 3 and so on.
+/// Returns the initial shard placement for nodes `1..=nodes`.
 pub(super) fn placement(nodes: u64, shards: u32) -> ShardMap {
     let nodes: BTreeSet<NodeId> = (1..=nodes).map(NodeId).collect();
     plan_initial(&nodes, shards, COPIES, &mut ReplicaIds::after(ReplicaId(0)))
 }
 
-/// Whether no last copy goes when all that these nodes hold is damaged.
+/// Returns true if every Raft group keeps a majority when these nodes lose all their data.
 pub(super) fn is_bearable(nodes: u64, map: &ShardMap, damaged: &BTreeSet<u64>) -> bool {
     let minority = |of: usize| of.saturating_sub(1) / 2;
-    let voters = usize::try_from(nodes).expect("a handful").min(limits::METADATA_VOTERS_MAX);
+    let voters = usize::try_from(nodes).expect("the node count is small").min(limits::METADATA_VOTERS_MAX);
     let shards = map.shards.iter().all(|placement| {
         let hit = placement.replicas.keys().filter(|node| damaged.contains(&node.0));
         hit.count() <= minority(placement.replicas.len())
@@ -59,7 +58,7 @@ pub(super) fn is_bearable(nodes: u64, map: &ShardMap, damaged: &BTreeSet<u64>) -
     shards && damaged.len() <= minority(voters)
 }
 
-/// The damage of a plan, none in most; by node, not by time.
+/// Generates the permanent faults of a case, grouped by node and not sorted by time. Most cases have none.
 pub(super) fn draw(dice: &mut Dice, nodes: u64, map: &ShardMap, busy_ms: u64) -> Vec<Timed> {
     let wanted = match dice.below(6) {
         0 => 2,
@@ -79,7 +78,7 @@ pub(super) fn draw(dice: &mut Dice, nodes: u64, map: &ShardMap, busy_ms: u64) ->
     faults
 }
 
-/// One sort of damage to a node.
+/// Generates one kind of damage for a node.
 fn one(dice: &mut Dice, node: u64, busy_ms: u64) -> Vec<Timed> {
     let at_ms = dice.between(FORMED_MS, busy_ms - 1);
     match dice.below(4) {
@@ -92,8 +91,8 @@ fn one(dice: &mut Dice, node: u64, busy_ms: u64) -> Vec<Timed> {
     }
 }
 
-/// Further bits of segments that turn where some do already, shortly before operators move replicas: what is copied then
-/// may be what is damaged, which flips at any time hardly ever meet.
+/// Generates extra segment bit flips shortly before replica moves, on nodes that already have flips. This makes it likely that a corrupted
+/// file is transferred, which flips at random times rarely achieve.
 pub(super) fn before_moves(dice: &mut Dice, flips: &[Timed], operations: &[Planned]) -> Vec<Timed> {
     let nodes: BTreeSet<u64> = flips
         .iter()
@@ -112,7 +111,7 @@ pub(super) fn before_moves(dice: &mut Dice, flips: &[Timed], operations: &[Plann
     faults
 }
 
-/// A bit that turns. A snapshot is read by the next life only, which often comes soon.
+/// Generates a bit flip. Snapshots are only read at startup, so a snapshot flip is often followed by a restart.
 fn flip(dice: &mut Dice, node: u64, busy_ms: u64) -> Vec<Timed> {
     let at_ms = dice.between(FORMED_MS, busy_ms - 1);
     let file = *dice.pick(&[FileKind::Segment, FileKind::Segment, FileKind::Snapshot]);
@@ -121,7 +120,7 @@ fn flip(dice: &mut Dice, node: u64, busy_ms: u64) -> Vec<Timed> {
     if file == FileKind::Snapshot && dice.one_in(2) { vec![flip, restart] } else { vec![flip] }
 }
 
-/// Any bit of any file of a kind.
+/// Generates a flip of a random bit in a random file of the given kind.
 fn bit(dice: &mut Dice, node: u64, file: FileKind) -> Fault {
     let place = u32::try_from(dice.below(1_000)).expect("below a thousand");
     Fault::FlipBit { node, file, place }

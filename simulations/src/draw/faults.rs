@@ -1,12 +1,12 @@
-//! The plan of faults of a case, sorted by time.
+//! Generates the faults of a case, sorted by time.
 //!
-//! Each seed has its own mix: it enables some kinds of fault and weighs them, so that some seeds are all power failures
-//! and others all weather. Faults may overlap, also on one node. Those here heal by themselves, mostly within
-//! seconds: most of a run has a majority, and not all of it. What lasts is cut to end with the time in which clients
-//! write. Those that do not heal are [`damage`]'s, or belong to a [`story`] where nodes come and go.
+//! Each seed enables and weights its own subset of fault kinds, so some seeds have only power failures and others only network faults.
+//! Faults can overlap, even on one node. The faults generated here are temporary and mostly last seconds, so the cluster has a majority for
+//! most but not all of a run. They are shortened to end with the write phase. Permanent faults come from [`damage`], or from a [`story`] in
+//! cases with membership changes.
 //!
-//! Clocks: a jump is small, so that all jumps of a run together stay within what a node accepts of a client's clock. One
-//! node of a run may jump by hours: its peers must not follow it.
+//! Clock jumps are small enough that their sum stays within the accepted skew for client timestamps. One node per run may jump by hours,
+//! and its peers must not follow it.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,25 @@ use super::shortage::Shortage;
 use super::{Dice, damage, mistakes, story};
 use crate::case::{Fault, Knobs, Membership, Planned, Timed};
 
-/// Faults that are drawn one by one.
+/// Maximum number of independently generated faults.
 const FAULTS_MAX: u64 = 14;
-/// The last of them comes so long before the end, so that it shows.
+/// Minimum time between the last fault and the end of the write phase, so that the fault has an effect.
 const LAST_MS: u64 = 500;
-/// A jump of a clock; all of a run stay within `limits::TIMESTAMP_AHEAD_MAX`, the skew counted.
+/// Maximum small clock jump. The sum of all jumps and the skew stays within `limits::TIMESTAMP_AHEAD_MAX`.
 const JUMP_MS_MAX: u64 = 40_000;
-/// The jump of one clock that the others must not follow.
+/// Range of the one large clock jump, which the other nodes must not follow.
 pub(super) const FAR_JUMP_MS: (u64, u64) = (3_600_000, 48 * 3_600_000);
-/// Times that the power of all nodes goes at once.
+/// Maximum number of cluster-wide power failures.
 const BLACKOUTS_MAX: u64 = 4;
-/// How long before it actors may have panicked at most.
+/// Maximum time between an actor panic and the blackout that follows it.
 const PANIC_BEFORE_MS: u64 = 4_000;
-/// How long before it their disks may be slow, so that much is on its way to them.
+/// How long before a blackout the disks may slow down, so that many writes are in flight.
 const SLOW_BEFORE_MS: u64 = 400;
-/// Rounds of one storm, and how far apart they lie.
+/// Maximum rounds in a crash storm, and the range of the pause between rounds.
 const STORM_ROUNDS_MAX: u64 = 3;
 const STORM_REST_MS: (u64, u64) = (500, 4_000);
 
-/// What is drawn one by one, and the nodes that it takes.
+/// The independently generated fault kinds, each with the minimum cluster size it needs.
 const KINDS: [(Kind, u64); 13] = [
     (Kind::Crash, 1),
     (Kind::Kill, 1),
@@ -70,17 +70,17 @@ enum Kind {
     ClockJump,
 }
 
-/// What a seed draws besides its knobs.
+/// The generated parts of a case, other than its knobs.
 pub(super) struct Drawn {
     pub(super) membership: Membership,
     pub(super) operations: Vec<Planned>,
-    /// How long clients write.
+    /// Duration of the write phase.
     pub(super) busy_ms: u64,
-    /// By time.
+    /// Sorted by time.
     pub(super) faults: Vec<Timed>,
 }
 
-/// What happens in a seed, by faults and by operators.
+/// Generates the faults and operations for a seed.
 pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs, shortage: Option<Shortage>) -> Drawn {
     let mut dice = Dice::new(seed, "faults");
     let busy_ms = dice.between(8_000, 25_000);
@@ -135,22 +135,22 @@ pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs, shortage: Option<Shorta
     Drawn { membership: story.membership, operations, busy_ms, faults }
 }
 
-/// Whether a clock that jumps so far is beyond what a node accepts of a client's clock.
+/// Returns true if a clock jump exceeds the accepted skew for client timestamps.
 pub(super) fn is_far(by_ms: i64) -> bool {
     by_ms.unsigned_abs() >= FAR_JUMP_MS.0
 }
 
-/// Whether a node does not come back from it, or comes back with nothing.
+/// Returns true if the fault destroys all of a node's data.
 pub(super) fn is_loss(fault: &Fault) -> bool {
     matches!(fault, Fault::Lose { .. } | Fault::Wipe { .. })
 }
 
-/// What a plan is drawn with.
+/// The state of the fault generator.
 struct Plan<'a> {
     dice: Dice,
-    /// All of them, spare ones included.
+    /// Number of nodes, including spares.
     nodes: u64,
-    /// Those that form the cluster.
+    /// Number of initial nodes.
     founders: u64,
     map: ShardMap,
     knobs: &'a Knobs,
@@ -158,7 +158,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// The kinds that this seed enables, each as often as it weighs.
+    /// Returns the fault kinds enabled for this seed, each repeated according to its weight.
     fn mix(&mut self) -> Vec<Kind> {
         let possible: Vec<Kind> =
             KINDS.iter().filter(|(_, least)| self.nodes >= *least).map(|(kind, _)| *kind).collect();
@@ -211,11 +211,11 @@ impl Plan<'_> {
         (node + self.dice.below(self.nodes - 1)) % self.nodes + 1
     }
 
-    /// Some nodes, not all.
+    /// Returns a non-empty proper subset of the nodes.
     fn side(&mut self) -> Vec<u64> {
         let mut side = self.dice.shuffled((1..=self.nodes).collect());
         let count = self.dice.between(1, self.nodes - 1);
-        side.truncate(usize::try_from(count).expect("a handful"));
+        side.truncate(usize::try_from(count).expect("the node count is small"));
         side.sort_unstable();
         side
     }
@@ -233,13 +233,13 @@ impl Plan<'_> {
         if self.dice.one_in(2) { -by_ms } else { by_ms }
     }
 
-    /// The name of an actor of a node. Those whose end is the end of the process are rare: kills are that already.
+    /// Returns the name of a random actor on a node. Actors whose panic stops the process are rare, because kills already cover that.
     fn actor(&mut self, node: u64) -> String {
         let dice = &mut self.dice;
         if dice.one_in(20) {
             return (*dice.pick(&["log-writer", "node"])).to_owned();
         }
-        // What comes to a spare node is not known here.
+        // The shards that a spare node will get are not known yet.
         let spare = node > self.founders;
         let placed = self.map.shards.iter().filter(|placement| spare || placement.replicas.contains_key(&NodeId(node)));
         let placed: Vec<String> = placed.map(|placement| placement.shard.to_string()).collect();
@@ -257,8 +257,8 @@ impl Plan<'_> {
         dice.pick(&names).clone()
     }
 
-    /// The power of all nodes goes at one moment, often with more on its way to their disks than usual, and often with
-    /// replicas that were restarted while their process went on.
+    /// Generates a simultaneous power failure on all nodes. It is often preceded by slow disks, to leave more writes in flight, or by
+    /// panics that restart the replicas within their process.
     fn blackout(&mut self, from_ms: u64, busy_ms: u64) -> Vec<Timed> {
         let from_ms = from_ms + PANIC_BEFORE_MS;
         if from_ms > busy_ms - LAST_MS {
@@ -283,7 +283,7 @@ impl Plan<'_> {
         faults
     }
 
-    /// Power failures and kills of several nodes at once or within a second, and again before they have recovered.
+    /// Generates rounds of power failures and kills on several nodes within a second, repeated before the nodes have recovered.
     fn storm(&mut self, from_ms: u64, busy_ms: u64) -> Vec<Timed> {
         let mut faults = Vec::new();
         let spread_ms = *self.dice.pick(&[1, 1, 1_000]);
@@ -310,7 +310,7 @@ impl Plan<'_> {
     }
 }
 
-/// Cuts what a fault takes to the time that is left. What waits for operations of a disk may still come later.
+/// Shortens a fault to the remaining time. Faults that wait for disk operations may still trigger later.
 fn end_within(fault: &mut Fault, left_ms: u64) {
     match fault {
         Fault::Crash { down_ms: takes_ms, .. }
@@ -348,7 +348,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).expect("at most days")
 }
 
-/// Nothing more happens to a node that is lost.
+/// Removes the faults that would hit a node after it is lost.
 fn without_the_lost(mut faults: Vec<Timed>) -> Vec<Timed> {
     let lost: BTreeMap<u64, u64> = faults
         .iter()
@@ -362,7 +362,7 @@ fn without_the_lost(mut faults: Vec<Timed>) -> Vec<Timed> {
     faults
 }
 
-/// The one node that a fault happens to; none where it happens between nodes.
+/// Returns the node that a fault affects, or `None` for a network fault.
 pub(super) fn node_of(fault: &Fault) -> Option<u64> {
     match fault {
         Fault::Crash { node, .. }

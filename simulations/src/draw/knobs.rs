@@ -1,8 +1,7 @@
-//! The knobs of a case. A value is often at an end of its range, often near what users run, and anywhere between.
+//! Generates the knobs of a case. Values are biased towards the ends of their range and the production defaults.
 //!
-//! Ranges keep to what `millpond::limits` asserts of the same names: an appended group fits a segment of the WAL twice, a
-//! credit holds two frames, a leader's heartbeats come twice within an election. Load is bounded, so that a run stays
-//! short: fast clients send little, and large requests are rare.
+//! The ranges respect the constraints in `millpond::limits`: a WAL file holds two group commits, a link's credit covers two frames, and an
+//! election timeout spans two heartbeats. The load is bounded to keep runs short: fast clients send little, and large requests are rare.
 
 use millpond::limits;
 
@@ -13,11 +12,11 @@ use crate::case::{Asking, Burden, Knobs, Merging};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
-/// Least bytes of a link's credit: the link's own bound for one frame.
+/// Minimum link credit: enough for two frames of the maximum size.
 const CREDIT_BYTES_MIN: u64 = 2 * (limits::FRAME_BYTES_MAX + limits::FRAME_OVERHEAD_BYTES) as u64;
-/// Requests that all clients together send in a second, were they answered at once.
+/// Maximum total request rate of all clients, assuming instant responses.
 const REQUESTS_PER_SECOND_MAX: u64 = 200;
-/// Raw bytes that they send in a second, likewise.
+/// Maximum total uncompressed bytes per second, assuming instant responses.
 const BYTES_PER_SECOND_MAX: u64 = MIB;
 
 pub(super) fn draw(dice: &mut Dice) -> Knobs {
@@ -58,12 +57,12 @@ pub(super) fn draw(dice: &mut Dice) -> Knobs {
     }
 }
 
-/// How often clients ask in LogQL.
+/// Generates the settings of the LogQL query client.
 pub(super) fn asking(dice: &mut Dice) -> Asking {
     Asking { pause_ms: dice.edgy(300, 4_000, 1_000), at_rest: narrow(dice.between(10, 14)) }
 }
 
-/// Which segments are merged: small ones, so that many are.
+/// Generates compaction settings with small segments, so that compaction runs often.
 pub(super) fn merging(dice: &mut Dice) -> Merging {
     let first_bytes = dice.edgy(2 * KIB, MIB, 16 * KIB);
     Merging {
@@ -75,12 +74,12 @@ pub(super) fn merging(dice: &mut Dice) -> Merging {
     }
 }
 
-/// The protocols of up to half of the writers.
+/// Generates the protocols of up to half of the writers.
 pub(super) fn dialects(dice: &mut Dice, clients: u32) -> Vec<Dialect> {
     (0..dice.between(0, u64::from(clients).div_ceil(2))).map(|_| *dice.pick(&Dialect::all()[1..])).collect()
 }
 
-/// Clients that are a burden, and memory that they can fill.
+/// Generates the slow client settings, with memory limits low enough to be reached.
 pub(super) fn burden(dice: &mut Dice) -> Burden {
     Burden {
         pause_ms: dice.edgy(100, 4_000, 500),
@@ -89,7 +88,7 @@ pub(super) fn burden(dice: &mut Dice) -> Burden {
     }
 }
 
-/// What the clients do.
+/// The write load.
 struct Load {
     clients: u32,
     streams: u32,
@@ -113,12 +112,12 @@ impl Load {
     }
 }
 
-/// The shortest and the longest time of something: often the same, often far apart.
+/// Generates a minimum and maximum duration. They are often equal and often far apart.
 fn range(dice: &mut Dice, shortest: (u64, u64), longest: u64) -> (u64, u64) {
     let from = dice.scaled(shortest.0, shortest.1);
     (from, dice.edgy(from, longest, from))
 }
 
 fn narrow<T: TryFrom<u64, Error: std::fmt::Debug>>(number: u64) -> T {
-    T::try_from(number).expect("every range above is narrow enough")
+    T::try_from(number).expect("every knob range fits its type")
 }

@@ -1,19 +1,19 @@
-//! Mistakes of operators, in a third of the seeds that have faults: an older copy of a data folder is put back, the log of a node is gone, the number
-//! of shards is changed, a machine is cloned, a clock is hours behind. Where a node must set its folder aside, somebody mostly takes
-//! it in again.
+//! Generates operator mistakes, in a third of the seeds that have faults: restoring a stale data directory, deleting the WAL, changing the
+//! shard count, cloning a host, or setting a clock hours back. If a node loses its data directory, an operator usually readmits it.
 
 use super::Dice;
 use super::damage::FORMED_MS;
 use super::faults::FAR_JUMP_MS;
 use crate::case::{Fault, Operation, Planned, Timed};
 
-/// What is done so late has no time to show.
+/// Minimum time between a mistake and the end of the write phase, so that the mistake has an effect.
 const LAST_MS: u64 = 500;
 const MISTAKES_MAX: u64 = 2;
-/// How long a copy lies before it is put back, at least.
+/// Range of the minimum time between taking and restoring a stale copy.
 const AFTER_MS: (u64, u64) = (500, 6_000);
 
-/// The mistakes of a seed, and what is done about them. `far`: a clock jumps far already, and two of three would have the majority.
+/// Generates the mistakes for a seed and the operations that repair them. `far` is true if a clock already has a large jump. A second one
+/// is not allowed, because two wrong clocks out of three would be a majority.
 pub(super) fn draw(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (Vec<Timed>, Vec<Planned>) {
     let mut dice = Dice::new(seed, "mistakes");
     let (mut faults, mut operations) = (Vec::new(), Vec::new());
@@ -30,7 +30,7 @@ pub(super) fn draw(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (Vec<T
             _ if far => continue,
             _ => {
                 far = true;
-                let behind_ms = i64::try_from(dice.scaled(FAR_JUMP_MS.0, FAR_JUMP_MS.1)).expect("days");
+                let behind_ms = i64::try_from(dice.scaled(FAR_JUMP_MS.0, FAR_JUMP_MS.1)).expect("a jump of days fits in i64");
                 Fault::ClockJump { node, by_ms: -behind_ms }
             }
         };

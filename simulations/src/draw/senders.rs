@@ -1,9 +1,9 @@
-//! Senders on the stream protocols: half of the seeds have them, and in most of those an operator limits the streams of one.
+//! Generates the settings of the stream protocol senders. Half of the seeds have them, and most of those also limit one sender's streams.
 
 use super::Dice;
 use crate::case::{Operation, Planned, Senders};
 
-/// The senders of a seed, if it has any, and the limit.
+/// Returns the sender settings and the stream limit operation, if the seed has them.
 pub(super) fn draw(seed: u64) -> (Option<Senders>, Option<Planned>) {
     let mut dice = Dice::new(seed, "senders");
     if dice.one_in(2) {

@@ -1,25 +1,25 @@
-//! Seeds in which the WAL runs out of disk space.
+//! Generates cases in which the WAL runs out of disk space.
 //!
-//! The WAL allocates its files ahead, so a full disk reaches it only after up to three segments of further entries. With the usual
-//! segments that is far more than clients send during a fault. These seeds have small segments, and a disk that stays full for seconds.
+//! The WAL preallocates its files, so it only notices a full disk after writing up to three more files. With normal file sizes, that is far
+//! more than clients send during a fault. These cases use small WAL files and keep the disk full for seconds.
 
 use super::Dice;
 use crate::case::{Fault, Knobs, Timed};
 
 const KIB: u64 = 1 << 10;
-/// One seed in so many has a shortage.
+/// One in this many seeds has a disk shortage.
 const ONE_IN: u64 = 5;
-/// The smallest segment still has a reserve for two of the largest operations that may use it.
+/// Range of the WAL file size. The smallest size still has a reserve for two of the largest operations that may use it.
 const SEGMENT_BYTES: (u64, u64) = (4 * millpond::limits::WAL_RESERVE_OP_BYTES_MAX, 48 * KIB);
-/// By then most clusters have formed and store records.
+/// Earliest fault time. Most clusters have formed and are storing records by then.
 const FROM_MS: u64 = 2_500;
 const FULL_MS: (u64, u64) = (3_000, 10_000);
 
-/// A shortage whose faults are yet to be drawn.
+/// A disk shortage whose faults have not been generated yet.
 pub(super) struct Shortage(Dice);
 
 impl Shortage {
-    /// Whether a seed has one. If so, its WAL segments are made small, with everything that must fit into one.
+    /// Decides whether a seed has a disk shortage. If so, shrinks the WAL files and all sizes that must fit in one.
     pub(super) fn draw(seed: u64, knobs: &mut Knobs) -> Option<Self> {
         let mut dice = Dice::new(seed, "shortage");
         if !dice.one_in(ONE_IN) {
@@ -33,7 +33,7 @@ impl Shortage {
         Some(Self(dice))
     }
 
-    /// The disk of one node fills up, or those of several. Half of these nodes restart before there is room again.
+    /// Generates full-disk faults on one or more nodes. Half of these nodes restart while their disk is full.
     pub(super) fn faults(mut self, nodes: u64, from_ms: u64, busy_ms: u64) -> Vec<Timed> {
         let dice = &mut self.0;
         let from_ms = from_ms.max(FROM_MS);

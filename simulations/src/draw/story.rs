@@ -1,35 +1,34 @@
-//! What the nodes of a case live through besides faults: which of them come and go, what operators ask for, and what the
-//! cluster does about it by itself.
+//! Generates membership scenarios: nodes that join and leave, operator actions, and placement settings.
 //!
-//! A third of the seeds has a cluster that stays as it is. The others have one or two spare nodes and a few chapters, each
-//! of one sort: a node that is lost for good, one that comes back empty, one that is emptied, replicas and leaderships
-//! that operators move, another number of copies. When a chapter's fault would take the last copy of something is not
-//! known to the plan, since replicas move: it waits, or is left out, when it is due. Only what nothing could wait for is
-//! left out here: one copy of each shard where bits turn.
+//! A third of the seeds have fixed membership. The others have one or two spare nodes and a few episodes, each of one kind: a lost node, a
+//! wiped node, a drain, replica moves, leadership transfers, or a change of the replication factor.
+//!
+//! Because replicas move, the generator cannot know whether a fault would destroy the last replica. That is decided at injection time, when
+//! the fault may be delayed or skipped. Only one combination is excluded here: bit flips with a replication factor of one.
 
 use super::Dice;
 use crate::case::{Fault, Knobs, Membership, Operation, Planned, Timed};
 
-/// How long clients write where nodes come and go: a node must be given up, and its replicas copied.
+/// Duration of the write phase. It is long enough to give up on a node and rehome its replicas.
 const BUSY_MS: (u64, u64) = (18_000, 36_000);
-/// From when on operators ask for anything.
+/// Earliest operation time.
 const FROM_MS: u64 = 3_000;
-/// What is done so late has no time to show.
+/// Minimum time between the start of an episode and the end of the write phase, so that the episode has an effect.
 const LAST_MS: u64 = 4_000;
-/// How long a node may be gone, within what an operator may choose.
+/// Range of the rehoming delay, within the values that the configuration allows.
 const REHOME_AFTER_MS: (u64, u64) = (2_000, 8_000);
 const SPARES_MAX: u64 = 2;
 const CHAPTERS_MAX: u64 = 3;
-/// Replicas, or leaderships, that are moved in one chapter.
+/// Maximum replica moves or leadership transfers per episode.
 const MOVES_MAX: u64 = 5;
 
-/// What a case has of it.
+/// A generated membership scenario.
 pub(super) struct Story {
     pub(super) membership: Membership,
     pub(super) operations: Vec<Planned>,
-    /// Nodes that are lost or wiped.
+    /// Faults that lose or wipe a node.
     pub(super) losses: Vec<Timed>,
-    /// How long clients write; `None` where that is drawn as ever.
+    /// Duration of the write phase, or `None` to use the normal range.
     pub(super) busy_ms: Option<u64>,
 }
 
@@ -43,13 +42,13 @@ enum Chapter {
     Copies,
 }
 
-/// Each as often as it weighs.
+/// Episode kinds, each repeated according to its weight.
 const CHAPTERS: [Chapter; 16] = {
     use Chapter::{Copies, Drain, Leaders, Loss, Moves, Wipe};
     [Loss, Loss, Loss, Loss, Loss, Wipe, Wipe, Wipe, Wipe, Drain, Drain, Drain, Moves, Moves, Leaders, Copies]
 };
 
-/// The story of a seed. `flips`: bits turn in this case.
+/// Generates the scenario for a seed. `flips` is true if the case has bit flips.
 pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Story {
     let dice = Dice::new(seed, "story");
     let mut teller =
@@ -65,7 +64,7 @@ pub(super) fn draw(seed: u64, nodes: u64, knobs: &Knobs, flips: bool) -> Story {
     teller.spares = teller.dice.between(1, SPARES_MAX);
     teller.spares();
     if flips {
-        // What is damaged must not travel.
+        // Add moves, to check that corruption does not spread to other nodes.
         teller.tell(Chapter::Moves);
     }
     for _ in 0..teller.dice.between(1, CHAPTERS_MAX) {
@@ -99,16 +98,16 @@ impl Teller<'_> {
         self.operations.push(Planned { at_ms, operation });
     }
 
-    /// Any node, also a spare one.
+    /// Returns a random node, which may be a spare.
     fn node(&mut self) -> u64 {
         self.dice.between(1, self.nodes + self.spares)
     }
 
     fn shard(&mut self) -> u32 {
-        u32::try_from(self.dice.below(u64::from(self.knobs.shards))).expect("a few")
+        u32::try_from(self.dice.below(u64::from(self.knobs.shards))).expect("the shard count is small")
     }
 
-    /// Most spares come early, so that there is somewhere to go; some wait outside first, some come when they are added.
+    /// Adds the spare nodes. Most join early so that replicas have somewhere to move. Some are started before they are added.
     fn spares(&mut self) {
         for node in self.nodes + 1..=self.nodes + self.spares {
             let at_ms = if self.dice.one_in(4) { self.at() } else { self.dice.between(FROM_MS, 2 * FROM_MS) };

@@ -1,3 +1,5 @@
+//! Checks the properties of generated cases over many seeds.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::damage::{FORMED_MS, is_bearable, placement};
@@ -11,20 +13,20 @@ fn cases() -> impl Iterator<Item = Case> {
     [3, 5].into_iter().flat_map(|nodes| (0..SEEDS).map(move |seed| draw(seed, nodes)))
 }
 
-/// Cases in which no node comes, and replicas stay where they are.
+/// Returns the cases with fixed membership.
 fn quiet() -> impl Iterator<Item = Case> {
     cases().filter(|case| case.membership.spares == 0)
 }
 
-/// The name of the kind of a fault or an operation, as it is written in a plan.
+/// Returns the name of a fault or operation variant, as written in a plan file.
 fn kind(of: &impl serde::Serialize) -> String {
     let written = serde_json::to_value(of).unwrap();
-    // One without anything to it is written as its name.
+    // A variant without fields serializes as a string.
     written.as_str().map_or_else(|| written.as_object().unwrap().keys().next().unwrap().clone(), str::to_owned)
 }
 
 #[test]
-fn the_same_seed_draws_the_same_case() {
+fn the_same_seed_generates_the_same_case() {
     for (seed, nodes) in [(0, 3), (1, 3), (77, 5), (u64::MAX, 3)] {
         assert_eq!(draw(seed, nodes), draw(seed, nodes));
     }
@@ -33,14 +35,14 @@ fn the_same_seed_draws_the_same_case() {
 }
 
 #[test]
-fn the_first_hundred_seeds_speak_every_protocol() {
+fn the_first_hundred_seeds_use_every_protocol() {
     let spoken: BTreeSet<String> =
         (0..100).flat_map(|seed| draw(seed, 3).knobs.dialects).map(|dialect| kind(&dialect)).collect();
     assert_eq!(spoken.len(), millpond_actors::client::dialect::Dialect::all().len() - 1, "{spoken:?}");
 }
 
 #[test]
-fn a_case_survives_being_written_and_read() {
+fn a_case_round_trips_through_json() {
     for case in cases().step_by(37) {
         let text = serde_json::to_string_pretty(&case).unwrap();
         assert_eq!(serde_json::from_str::<Case>(&text).unwrap(), case);
@@ -48,7 +50,7 @@ fn a_case_survives_being_written_and_read() {
 }
 
 #[test]
-fn every_kind_of_fault_occurs_often_and_most_plans_are_of_a_few_kinds() {
+fn every_fault_kind_is_common_and_plans_are_bounded() {
     let mut seen: BTreeMap<String, u64> = BTreeMap::new();
     let (mut none, mut damaged) = (0, 0);
     for case in cases() {
@@ -64,7 +66,7 @@ fn every_kind_of_fault_occurs_often_and_most_plans_are_of_a_few_kinds() {
 }
 
 #[test]
-fn a_plan_is_sorted_and_names_what_exists() {
+fn a_plan_is_sorted_and_refers_only_to_existing_nodes() {
     for case in cases() {
         let Case { seed, ref faults, ref operations, .. } = case;
         let nodes = case.nodes + case.membership.spares;
@@ -85,7 +87,7 @@ fn a_plan_is_sorted_and_names_what_exists() {
 }
 
 #[test]
-fn what_lasts_ends_with_the_time_in_which_clients_write() {
+fn temporary_faults_end_within_the_write_phase() {
     for case in cases() {
         for Timed { at_ms, fault } in &case.faults {
             let written = serde_json::to_value(fault).unwrap();
@@ -98,7 +100,7 @@ fn what_lasts_ends_with_the_time_in_which_clients_write() {
 }
 
 #[test]
-fn damage_never_reaches_the_last_copy() {
+fn permanent_faults_never_destroy_the_last_replica() {
     let mut pairs = 0;
     for case in quiet() {
         let map = placement(case.nodes, case.knobs.shards);
@@ -117,7 +119,7 @@ fn damage_never_reaches_the_last_copy() {
 }
 
 #[test]
-fn in_most_seeds_nodes_come_and_go_in_every_way_that_operators_have() {
+fn most_seeds_change_membership_and_every_operation_occurs() {
     let mut seen: BTreeMap<String, u64> = BTreeMap::new();
     let (mut told, mut losses) = (0, 0);
     for case in cases().filter(|case| case.membership.spares > 0) {
@@ -125,14 +127,14 @@ fn in_most_seeds_nodes_come_and_go_in_every_way_that_operators_have() {
         told += 1;
         losses += case.faults.iter().filter(|timed| is_loss(&timed.fault)).count();
         let added = |node| case.operations.iter().any(|planned| planned.operation == Operation::Add { node });
-        assert!((case.nodes + 1..=all).all(added), "seed {seed}: a spare node is never asked for");
+        assert!((case.nodes + 1..=all).all(added), "seed {seed}: a spare node is never added");
         for Planned { at_ms, operation } in &case.operations {
             assert!(*at_ms < case.busy_ms, "seed {seed}: {operation:?} at {at_ms}");
             *seen.entry(kind(operation)).or_default() += 1;
         }
         let flips = case.faults.iter().any(|timed| matches!(timed.fault, Fault::FlipBit { .. }));
         let single = |planned: &Planned| planned.operation == Operation::SetReplication { copies: 1 };
-        assert!(!(flips && case.operations.iter().any(single)), "seed {seed}: the damaged copy may be the only one");
+        assert!(!(flips && case.operations.iter().any(single)), "seed {seed}: a bit flip may corrupt the only replica");
     }
     assert_eq!(seen.len(), 15, "{seen:?}");
     assert!(seen.values().all(|times| *times > 100), "{seen:?}");
@@ -145,7 +147,7 @@ fn in_most_seeds_nodes_come_and_go_in_every_way_that_operators_have() {
 }
 
 #[test]
-fn an_upgrade_ends_with_every_node_on_todays_build() {
+fn an_upgrade_ends_with_every_node_on_the_current_build() {
     let (mut upgraded, mut back) = (0, 0);
     for case in cases().filter(|case| case.upgrades) {
         upgraded += 1;
@@ -159,21 +161,21 @@ fn an_upgrade_ends_with_every_node_on_todays_build() {
         let nodes: Vec<u64> = newer.into_iter().filter(|(_, newer)| *newer).map(|(node, _)| node).collect();
         assert_eq!(nodes, (1..=case.nodes + case.membership.spares).collect::<Vec<_>>(), "seed {}", case.seed);
     }
-    assert!(upgraded > SEEDS / 3 && back > 100, "{upgraded} upgrades, {back} times back");
+    assert!(upgraded > SEEDS / 3 && back > 100, "{upgraded} upgrades, {back} downgrades");
 }
 
 #[test]
-fn two_nodes_may_be_damaged_where_they_share_no_shard() {
-    // One shard lies on nodes 1, 2 and 3 of five; two lie on these and on 4, 5 and 1.
+fn two_nodes_may_be_damaged_if_they_share_no_shard() {
+    // With five nodes, the first shard is on nodes 1, 2 and 3, and the second on nodes 4, 5 and 1.
     let bearable = |shards, damaged: &[u64]| is_bearable(5, &placement(5, shards), &damaged.iter().copied().collect());
     assert!(bearable(1, &[1, 4]) && bearable(1, &[4, 5]) && bearable(2, &[2, 5]));
     assert!(!bearable(1, &[1, 2]) && !bearable(2, &[4, 5]));
-    assert!(!bearable(1, &[3, 4, 5]), "most voters of the metadata group");
-    assert!(!is_bearable(1, &placement(1, 1), &BTreeSet::from([1])), "the only copy");
+    assert!(!bearable(1, &[3, 4, 5]), "this is a majority of the metadata voters");
+    assert!(!is_bearable(1, &placement(1, 1), &BTreeSet::from([1])), "this is the only replica");
 }
 
 #[test]
-fn nothing_happens_before_the_cluster_has_formed_where_a_node_goes_nor_to_a_node_that_is_lost() {
+fn plans_with_a_node_loss_have_no_faults_before_formation_or_on_the_lost_node() {
     let mut seen = 0;
     for case in quiet().filter(|case| case.faults.iter().any(|timed| is_loss(&timed.fault))) {
         seen += 1;
@@ -189,7 +191,7 @@ fn nothing_happens_before_the_cluster_has_formed_where_a_node_goes_nor_to_a_node
 }
 
 #[test]
-fn one_clock_at_most_jumps_far_and_all_others_stay_within_what_a_node_accepts() {
+fn at_most_one_clock_jump_is_large_and_the_rest_stay_within_the_accepted_skew() {
     let accepted = i64::try_from(millpond::limits::TIMESTAMP_AHEAD_MAX.as_millis()).unwrap();
     let mut far_seen = 0;
     for case in cases() {
@@ -207,7 +209,7 @@ fn one_clock_at_most_jumps_far_and_all_others_stay_within_what_a_node_accepts() 
 }
 
 #[test]
-fn knobs_keep_to_what_the_limits_assert_and_reach_both_ends() {
+fn knobs_respect_the_limits_and_reach_both_ends_of_their_ranges() {
     let (mut least, mut most) = ((u64::MAX, usize::MAX, u64::MAX), (0, 0, 0));
     for Case { seed, knobs, .. } in cases() {
         assert!(knobs.heartbeat_ticks > 0 && knobs.heartbeat_ticks * 2 < knobs.election_ticks, "seed {seed}");
@@ -217,7 +219,7 @@ fn knobs_keep_to_what_the_limits_assert_and_reach_both_ends() {
         assert!(knobs.latency_us.0 <= knobs.latency_us.1 && knobs.disk_us.0 <= knobs.disk_us.1, "seed {seed}");
         assert!((1..=4).contains(&knobs.shards) && (1..=4).contains(&knobs.clients), "seed {seed}");
         let rate = u64::from(knobs.clients) * knobs.request_bytes as u64 * 1_000 / knobs.pause_ms;
-        assert!(rate <= 1 << 20, "seed {seed}: {rate} bytes a second");
+        assert!(rate <= 1 << 20, "seed {seed}: {rate} bytes per second");
         let these = (knobs.append_bytes_max, knobs.inflight_appends_max, knobs.head_bytes_max);
         least = (least.0.min(these.0), least.1.min(these.1), least.2.min(these.2));
         most = (most.0.max(these.0), most.1.max(these.1), most.2.max(these.2));
@@ -227,7 +229,7 @@ fn knobs_keep_to_what_the_limits_assert_and_reach_both_ends() {
 }
 
 #[test]
-fn most_of_a_run_has_a_majority_and_not_all_of_it() {
+fn a_majority_is_up_for_most_but_not_all_of_the_time() {
     let (mut lacking, mut total) = (0, 0);
     for case in cases().filter(|case| case.nodes == 3) {
         let lost = |at: u64| {
@@ -242,11 +244,11 @@ fn most_of_a_run_has_a_majority_and_not_all_of_it() {
         lacking += (0..case.busy_ms).step_by(250).filter(|at| lost(*at)).count();
         total += (0..case.busy_ms).step_by(250).count();
     }
-    assert!(lacking * 100 > total && lacking * 5 < total, "{lacking} of {total} moments without a majority");
+    assert!(lacking * 100 > total && lacking * 5 < total, "{lacking} of {total} sampled times have no majority");
 }
 
 #[test]
-fn dice_reach_both_ends_of_a_range_and_never_leave_it() {
+fn random_values_reach_both_bounds_and_stay_within_them() {
     let mut dice = Dice::new(3, "test");
     for (least, most) in [(0, 0), (0, 1), (1, 1), (0, 60), (200, 700), (5, 12), (7, 8)] {
         let drawn: BTreeSet<u64> = (0..50_000).map(|_| dice.scaled(least, most)).collect();

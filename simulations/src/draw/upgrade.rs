@@ -1,15 +1,15 @@
-//! Upgrades: in a quarter of the seeds all nodes begin with the build of the level before, and are given today's one after the
-//! other. Some go back in between. Somebody asks early and often whether the upgrade can be finished.
+//! Generates rolling upgrades. In a quarter of the seeds, all nodes start on the previous build and are upgraded one by one, and some are
+//! temporarily downgraded again. An operator tries to finish the upgrade at a random time, often too early.
 
 use super::Dice;
 use crate::case::{Operation, Planned};
 
-/// From when on nodes are exchanged: mostly the cluster has formed.
+/// Earliest upgrade time. The cluster has usually formed by then.
 const FROM_MS: u64 = 2_000;
-/// What is done so late has no time to show.
+/// Time reserved at the end of the write phase, so that the last operations have an effect.
 const LAST_MS: u64 = 3_000;
 
-/// What operators do for the upgrade of so many nodes; nothing where there is none.
+/// Generates the upgrade operations for a seed, or none if it has no upgrade.
 pub(super) fn draw(seed: u64, nodes: u64, busy_ms: u64) -> Vec<Planned> {
     let mut dice = Dice::new(seed, "upgrade");
     if !dice.one_in(4) {

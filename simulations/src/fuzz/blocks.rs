@@ -1,5 +1,5 @@
-//! Sealed blocks that were damaged, most of them under right checksums, as if a bug had written them. Whoever reads or searches one
-//! ends with an answer or with an error, and what is read whole can be written again.
+//! Fuzzes sealed blocks. Most corrupted blocks get valid checksums, as if a bug had written them. Every read or search must return a result
+//! or an error, and a block that decodes must round-trip through the encoder.
 
 use std::sync::Arc;
 
@@ -19,12 +19,12 @@ use super::pen::{Pen, varint};
 use super::scan::ByFields;
 use super::{Note, Outcome, lines, sums};
 
-/// Columns that there are, and one that there is not.
+/// Number of column ids to choose from, including one that does not exist.
 const COLUMNS: usize = 41;
-/// Those of shapes: of fields, of lines and of texts.
+/// The ids of the shape columns: for fields, lines and texts.
 const SHAPES: [u8; 3] = [13, 24, 33];
 
-/// A block that lies somewhere else.
+/// A block that is accessed through ranged reads, like one in a file.
 #[derive(Debug)]
 pub(super) struct Elsewhere(pub(super) Bytes);
 
@@ -36,13 +36,13 @@ impl BlockBytes for Elsewhere {
     }
 }
 
-/// Variables that have one long value in all their rows: few bytes that stand for many.
+/// Returns template variables that have the same long value in every row, so that a few bytes expand to many.
 fn long_values(pen: &mut Pen) -> Vec<u8> {
     let len = 1 << pen.below(20);
     [vec![0], varint(len as u64), vec![b'7'; len]].concat().repeat(1 + pen.below(2))
 }
 
-/// Exchanges, adds and leaves out what stands in columns.
+/// Replaces, adds, removes or mutates columns.
 fn damage_columns(pen: &mut Pen, columns: &mut Vec<sums::Column>, others: Vec<sums::Column>) {
     for _ in 0..1 + pen.below(2) {
         if columns.is_empty() {
@@ -77,7 +77,7 @@ fn damaged(pen: &mut Pen, good: &Bytes) -> (&'static str, Vec<u8>) {
         2 => {
             pen.damage(&mut bytes, &[], &[good]);
             sums::block(&mut bytes);
-            ("bytes, right sums", bytes)
+            ("bytes, valid checksums", bytes)
         }
         3 => {
             let (at, number) = (8 + 4 * pen.below(12), pen.number().to_le_bytes());
@@ -94,7 +94,7 @@ fn damaged(pen: &mut Pen, good: &Bytes) -> (&'static str, Vec<u8>) {
     }
 }
 
-/// Asks what queries ask, whatever the answers are.
+/// Runs the operations that queries use, ignoring their results.
 fn asked(pen: &mut Pen, records: &Records, texts: &[String]) {
     let all = Picked::all(records.len() as u32);
     for text in texts {
@@ -115,10 +115,10 @@ fn asked(pen: &mut Pen, records: &Records, texts: &[String]) {
     let _ = records.ids();
 }
 
-/// Writes the rows again, and holds what is read then to them.
+/// Checks that the rows round-trip through the encoder.
 fn again(rows: &Rows, cut: Option<&CutRows>) -> Result<(), String> {
     let bytes = |row: usize| rows.line(row).len() + rows.metadata(row).map(|(n, v)| n.len() + v.len()).sum::<usize>();
-    // No block that is written holds more; such a one is only read.
+    // The encoder never gets more than this, so larger blocks are only read.
     if (0..rows.len()).map(bytes).sum::<usize>() > BLOCK_RAW_BYTES {
         return Ok(());
     }
@@ -136,8 +136,8 @@ fn again(rows: &Rows, cut: Option<&CutRows>) -> Result<(), String> {
     let read = L1::open(encoder.finish()).and_then(|block| block.rows(Projection::ALL));
     match read {
         Ok(read) if (read.len(), read.digest()) == (rows.len(), rows.digest()) => Ok(()),
-        Ok(_) => Err("what is read is written and read as something else".to_owned()),
-        Err(error) => Err(format!("what is read is written and not read again: {error}")),
+        Ok(_) => Err("the decoded rows changed in a round trip".to_owned()),
+        Err(error) => Err(format!("the re-encoded rows cannot be decoded: {error}")),
     }
 }
 
@@ -148,12 +148,12 @@ pub(super) fn run(pen: &mut Pen, note: &mut Note) -> Outcome {
     note.input(kind, &bytes);
     let bytes: Bytes = bytes.into();
     let opened = L1::open(bytes.clone());
-    // Elsewhere its streams are known, whatever it says of them itself.
+    // For ranged reads the caller supplies the streams, regardless of the block's own list.
     let streams = opened.clone().or_else(|_| L1::open(good)).map(|block| block.streams().into());
     let place = Arc::new(Elsewhere(bytes.clone()));
     let elsewhere = streams.and_then(|streams| L1::open_at(place, bytes.len(), streams));
     if let (Ok(_), Err(error)) = (&opened, &elsewhere) {
-        return Err(format!("in memory it opens, elsewhere not: {error}"));
+        return Err(format!("the block opens in memory but not with ranged reads: {error}"));
     }
     let texts: Vec<String> = (0..3).map(|_| lines::cut(pen, &sent)).collect();
     let mut ids = Ids::default();
@@ -165,13 +165,13 @@ pub(super) fn run(pen: &mut Pen, note: &mut Note) -> Outcome {
     let Ok(block) = opened else { return Ok(false) };
     let read = block.rows(Projection::ALL);
     if kind == "good" && read.as_ref().map(Rows::len) != Ok(sent.len()) {
-        return Err(format!("a good block of {} records is read as {read:?}", sent.len()));
+        return Err(format!("a valid block of {} records decoded as {read:?}", sent.len()));
     }
     let digest = block.digest();
     if read.as_ref().is_ok_and(|rows| digest != Ok(rows.digest())) {
-        return Err(format!("its digest is {digest:?}, and not that of its rows"));
+        return Err(format!("the block's digest {digest:?} does not match its rows"));
     }
-    // Half of them are written again as a merge does it.
+    // Re-encode half of the blocks the way compaction does.
     let cut = block.cut_rows().ok().filter(|_| pen.one_in(2));
     read.map_or(Ok(false), |rows| again(&rows, cut.as_ref()).map(|()| true))
 }

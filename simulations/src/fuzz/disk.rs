@@ -1,5 +1,5 @@
-//! What lies on a disk, or in an object store, and is read again. A file is damaged as it lies, or damaged and its
-//! checksums made right again, as if a bug had written it: it is refused or read, and read the same twice.
+//! Fuzzes the files that are read from disk or object storage. A file is corrupted, and sometimes given valid checksums as if a bug had
+//! written it. It must be rejected or read consistently.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -61,10 +61,10 @@ const TOML: &[&[u8]] = &[
     b"age = \"1d\"",
 ];
 
-/// Files as they were written, by their paths.
+/// File paths and contents.
 type Files = Vec<(String, Vec<u8>)>;
 
-/// Good files of every kind.
+/// Valid files of every kind.
 #[derive(Debug)]
 pub(super) struct Good {
     log: Files,
@@ -82,7 +82,7 @@ pub(super) struct Good {
 
 fn files(disk: &LossyDisk) -> Files {
     let read = |path: String| {
-        let file = disk.open(&path, OpenMode::Read).expect("it is listed");
+        let file = disk.open(&path, OpenMode::Read).expect("a listed file exists");
         let mut bytes = vec![0; usize::try_from(file.len().expect("in memory")).expect("small")];
         file.read_at(0, &mut bytes).expect("in memory");
         (path, bytes)
@@ -93,7 +93,7 @@ fn files(disk: &LossyDisk) -> Files {
 fn disk_of(files: &Files) -> LossyDisk {
     let disk = LossyDisk::new(1);
     for (path, bytes) in files {
-        let file = disk.open(path, OpenMode::CreateNew).expect("each path once");
+        let file = disk.open(path, OpenMode::CreateNew).expect("paths are unique");
         file.write_at(0, &[bytes]).expect("in memory");
         file.sync().expect("in memory");
         disk.sync_folder(path.rsplit_once('/').map_or("", |(folder, _)| folder)).expect("in memory");
@@ -103,7 +103,7 @@ fn disk_of(files: &Files) -> LossyDisk {
 
 fn log() -> Files {
     let disk = LossyDisk::new(1);
-    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), WAL, 7).expect("an empty disk");
+    let (mut wal, _) = Wal::open(Arc::new(disk.clone()), WAL, 7).expect("a WAL opens on an empty disk");
     let entry = |index, len| Entry {
         index: Index(index),
         term: Term(2),
@@ -115,21 +115,21 @@ fn log() -> Files {
         for (shard, replica) in [(1, 1), (2, 5)] {
             let entries = vec![entry(index, 40 * index as usize)];
             let op = LogOp::Append { truncate_from: None, entries, hard_state: hard_state(index - 1) };
-            wal.append(ShardId(shard), ReplicaId(replica), op).expect("there is room");
+            wal.append(ShardId(shard), ReplicaId(replica), op).expect("the WAL has space");
         }
         wal.flush().expect("in memory");
         if index == 16 {
             let through = Position { index: Index(9), term: Term(2) };
-            wal.append(SHARD, ReplicaId(1), LogOp::Trim { through }).expect("there is room");
+            wal.append(SHARD, ReplicaId(1), LogOp::Trim { through }).expect("the WAL has space");
             let at = Position { index: Index(12), term: Term(2) };
             let hard_state = HardState { term: Term(2), vote: None, commit: Index(12) };
-            wal.append(ShardId(2), ReplicaId(5), LogOp::Install { at, hard_state }).expect("there is room");
+            wal.append(ShardId(2), ReplicaId(5), LogOp::Install { at, hard_state }).expect("the WAL has space");
             let op = LogOp::Append {
                 truncate_from: None,
                 entries: (13..=16).map(|at| entry(at, 9)).collect(),
                 hard_state: None,
             };
-            wal.append(ShardId(2), ReplicaId(5), op).expect("there is room");
+            wal.append(ShardId(2), ReplicaId(5), op).expect("the WAL has space");
         }
     }
     drop(wal);
@@ -153,15 +153,15 @@ impl Good {
                 streams_max: None,
                 batch: batch.clone(),
             };
-            shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).expect("a batch");
+            shard.apply(Index(index), Term(1), &Command::encode_batch(&[sub])).expect("the batch is valid");
             batches.push(batch);
         }
         let Ok(Applied::Seal(job)) = shard.apply(Index(index + 1), Term(1), &Command::encode_seal(Index(0))) else {
-            panic!("a seal was no seal")
+            panic!("a seal command did not produce a seal job")
         };
         let segment = world::sealed(&disk, &job);
         let meta = *segment.meta();
-        let blocks = (0..segment.blocks().len()).map(|block| segment.read(block).expect("it is whole")).collect();
+        let blocks = (0..segment.blocks().len()).map(|block| segment.read(block).expect("the segment is intact")).collect();
         let segment = (meta, files(&disk));
         let state = job.snapshot(vec![meta]);
         let (keys, streams) = (state.keys.clone(), state.streams.clone());
@@ -232,7 +232,7 @@ pub(super) fn run(pen: &mut Pen, good: &Good, corpus: &[Vec<u8>], note: &mut Not
     }
 }
 
-/// Damages one of the files, and answers which.
+/// Corrupts or deletes one of the files, and returns its index.
 fn damage_one(pen: &mut Pen, files: &mut Files) -> usize {
     let at = pen.below(files.len());
     let others: Vec<Vec<u8>> = files.iter().map(|(_, bytes)| bytes[..bytes.len().min(4_096)].to_vec()).collect();
@@ -245,13 +245,13 @@ fn damage_one(pen: &mut Pen, files: &mut Files) -> usize {
     at
 }
 
-/// Changes in place mostly: what only moves everything behind it is refused at once.
+/// Corrupts a file, usually in place, because insertions and deletions are rejected too early to be useful.
 fn damage_file(pen: &mut Pen, bytes: &mut Vec<u8>, others: &[&[u8]]) {
     if pen.one_in(4) || bytes.is_empty() {
         return pen.damage(bytes, &[], others);
     }
     for _ in 0..1 + pen.below(3) {
-        // Heads and directories are short and say most.
+        // Favour the start of the file, where the headers and directories are.
         let reach = if pen.one_in(2) { bytes.len().min(600) } else { bytes.len() };
         let at = pen.below(reach);
         let number = pen.number().to_le_bytes();
@@ -268,9 +268,9 @@ fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let at = damage_one(pen, &mut files);
     let kind = if pen.one_in(2) {
         files.iter_mut().for_each(|(_, bytes)| sums::log(bytes));
-        "log, right sums"
+        "WAL, valid checksums"
     } else {
-        "log"
+        "WAL"
     };
     note.input(kind, &files.get(at).map(|(path, bytes)| [path.as_bytes(), b"\n", bytes].concat()).unwrap_or_default());
     let disk = disk_of(&files);
@@ -281,11 +281,11 @@ fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let last = first.entries.last().map_or(first.trimmed.index, |entry| entry.index);
     drop(wal);
     disk.kill();
-    let mut wal = open(&disk).map_err(|error| format!("what opened once does not again: {error}"))?;
+    let mut wal = open(&disk).map_err(|error| format!("the WAL opened once but fails to reopen: {error}"))?;
     if load(&mut wal) != loaded {
-        return Err("what was loaded once is loaded otherwise again".to_owned());
+        return Err("the WAL has different contents after reopening".to_owned());
     }
-    // What such a log holds may not go on: then it says so.
+    // The append may fail on a corrupted WAL, but it must not panic.
     if let Some(next) = last.0.checked_add(1) {
         let entry =
             Entry { index: Index(next), term: Term(u64::MAX >> 2), kind: EntryKind::Normal, payload: Bytes::new() };
@@ -297,13 +297,13 @@ fn read_log(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     Ok(true)
 }
 
-/// Every replica's log that can be loaded.
+/// Returns every Raft log that can be loaded.
 fn load(wal: &mut Wal) -> Vec<((ShardId, ReplicaId), Recovered)> {
     let owners = wal.shards().into_iter();
     owners.filter_map(|owner| wal.load(owner.0, owner.1).ok().map(|recovered| (owner, recovered))).collect()
 }
 
-/// Reads every row, as whoever answers a query may.
+/// Accesses every field of every row, as a query might.
 fn touch(rows: &Rows) -> usize {
     (0..rows.len())
         .map(|row| {
@@ -338,10 +338,10 @@ fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
         let again = Encoder::new().encode(&tenant, &streams);
         let read = backup::replay::decode(again);
         if read.as_ref().ok() != Some(&(tenant, streams)) {
-            return Err(format!("its records are written and read as {read:?}"));
+            return Err(format!("the records changed in a round trip: {read:?}"));
         }
     }
-    // A peer may have sent it, or a log held it: it is applied, asked and sealed.
+    // The batch could come from a peer or the WAL, so apply, query and seal it.
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     let sub = |key: u128, batch: Bytes| SubBatch {
         key: Key(key),
@@ -357,7 +357,7 @@ fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     if let Ok(Applied::Seal(job)) = shard.apply(Index(2), Term(1), &Command::encode_seal(Index(0))) {
         let proof = job.encode(|_| Ok::<_, ShardError>(()));
         if proof.is_ok() != rows {
-            return Err(format!("its rows are {}read and it is sealed as {proof:?}", if rows { "" } else { "not " }));
+            return Err(format!("the rows are {}readable, but sealing returned {proof:?}", if rows { "" } else { "not " }));
         }
     }
     Ok(rows)
@@ -367,7 +367,7 @@ fn view(shard: &Shard, segments: Vec<Arc<Segment>>) -> View {
     View { shard: SHARD, first: Offset(0), end: shard.next_offset(), head: shard.view(), segments }
 }
 
-/// A few questions, whose answers do not matter.
+/// Runs a few queries, ignoring their results.
 fn asked(view: &View) {
     let range = |text: &str| {
         let parameters =
@@ -405,7 +405,7 @@ fn block(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let _ = (block.summary(), block.streams().len());
     let read = block.rows(Projection::ALL);
     let _ = block.rows(Projection::default());
-    // In a segment it is searched as well.
+    // Also query the block inside a segment.
     let summary = L1::open(good.blocks[at].clone()).map_err(|error| error.to_string())?.summary();
     let disk = LossyDisk::new(1);
     let write = || {
@@ -431,7 +431,7 @@ fn segment(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     if mended {
         sums::segment(bytes, &mut meta);
     }
-    note.input(if mended { "segment, right sums" } else { "segment" }, bytes);
+    note.input(if mended { "segment, valid checksums" } else { "segment" }, bytes);
     let whole: Bytes = bytes.clone().into();
     let disk = disk_of(&files);
     let opened = Segment::open(&disk, SHARD, &meta);
@@ -458,7 +458,7 @@ fn segment(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     Ok(opened.is_ok())
 }
 
-/// redb files: snapshots of both kinds, and the registry.
+/// Fuzzes the redb files: shard snapshots, metadata snapshots and the registry.
 fn database(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let kind = pen.below(3);
     let mut files = [&good.snapshot, &good.metadata, &good.registry][kind].clone();
@@ -480,14 +480,14 @@ fn database(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     })
 }
 
-/// The pieces of a snapshot that only the shard reads.
+/// Fuzzes the key and stream tables of a snapshot, which only the shard decodes.
 fn pieces(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let (mut keys, mut streams) = (good.keys.clone(), good.streams.clone());
     let part = if pen.one_in(2) { &mut keys } else { &mut streams };
     if let Some(first) = part.first_mut() {
         let mut bytes = first.to_vec();
         damage_file(pen, &mut bytes, &[]);
-        note.input("pieces", &bytes);
+        note.input("snapshot tables", &bytes);
         *first = bytes.into();
     }
     let meta = good.segment.0;
@@ -507,10 +507,10 @@ fn pieces(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let stamped = Command::stamp(Command::encode_batch(&[sub]), pen.number());
     shard.apply(Index(8), Term(1), &stamped).map_err(|error| error.to_string())?;
     let Ok(Applied::Seal(job)) = shard.apply(Index(9), Term(1), &Command::encode_seal(Index(0))) else {
-        return Err("a seal was no seal".to_owned());
+        return Err("a seal command did not produce a seal job".to_owned());
     };
     let again = Shard::restore(&job.snapshot(Vec::new()), ShardOptions::default());
-    again.map(|_| true).map_err(|error| format!("what it writes is not read: {error}"))
+    again.map(|_| true).map_err(|error| format!("the shard cannot restore its own snapshot: {error}"))
 }
 
 fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
@@ -536,21 +536,21 @@ fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     for index in 1..3 {
         let applied = shard.apply(Index(index), Term(1), &bytes).map_err(|error| error.to_string())?;
-        // An entry of no bytes is no command: a new leader begins with one.
+        // An empty entry is not a command. A new leader appends one at the start of its term.
         if !bytes.is_empty() && matches!(applied, Applied::Malformed) == decoded.is_ok() {
-            return Err(format!("it decodes to {decoded:?} and is applied as {applied:?}"));
+            return Err(format!("the command decodes to {decoded:?} but is applied as {applied:?}"));
         }
     }
     if let Ok(Command::Batch { subs, .. }) = &decoded {
         let again = Command::decode(&Command::encode_batch(subs));
         if !matches!(&again, Ok(Command::Batch { subs: again, .. }) if again == subs) {
-            return Err(format!("{subs:?} is written and read as {again:?}"));
+            return Err(format!("{subs:?} changed in a round trip to {again:?}"));
         }
     }
     Ok(decoded.is_ok())
 }
 
-/// JSON of backups, and names of files.
+/// Fuzzes backup manifests, restore progress files and the object names in them.
 fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let words: &[&[u8]] = &[b"{", b"}", b"[", b"]", b"\"", b"null", b"-1", b"18446744073709551615", b"1e9", b","];
     let manifest = pen.one_in(2);
@@ -558,7 +558,7 @@ fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     pen.damage(&mut bytes, words, &[]);
     if manifest {
         sums::manifest(&mut bytes);
-        note.input("manifest of a backup", &bytes);
+        note.input("backup manifest", &bytes);
         let Ok(read) = backup::Manifest::decode(BACKUP, &bytes) else { return Ok(false) };
         let _ = (read.cluster(), read.bytes(), read.records(), read.segments().count());
         for (shard, entry) in read.segments() {
@@ -568,17 +568,17 @@ fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
         return if again.as_ref().ok() == Some(&read) {
             Ok(true)
         } else {
-            Err(format!("{read:?} is read as {again:?}"))
+            Err(format!("{read:?} changed in a round trip to {again:?}"))
         };
     }
-    note.input("progress of a restore", &bytes);
+    note.input("restore progress", &bytes);
     let Ok(read) = RestoreProgress::decode(BACKUP, ClusterId(9), &bytes) else { return Ok(false) };
     let _ = read.is_fresh(START);
     let again = RestoreProgress::decode(BACKUP, ClusterId(9), &read.encode());
-    if again.as_ref().ok() == Some(&read) { Ok(true) } else { Err(format!("{read:?} is read as {again:?}")) }
+    if again.as_ref().ok() == Some(&read) { Ok(true) } else { Err(format!("{read:?} changed in a round trip to {again:?}")) }
 }
 
-/// What the registry keeps for the node, as the node reads it.
+/// Fuzzes the registry values: the local replica list and the node identity.
 fn stored(pen: &mut Pen, note: &mut Note) -> Outcome {
     let disk: Arc<dyn Disk> = Arc::new(LossyDisk::new(1));
     let mut registry = Registry::open(&disk).map_err(|error| error.to_string())?;
@@ -586,9 +586,9 @@ fn stored(pen: &mut Pen, note: &mut Note) -> Outcome {
     let members = millpond::entry::Members::of([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
     roster.begin(SHARD, ReplicaId(4), &members);
     roster.write(&mut registry).map_err(|error| error.to_string())?;
-    let mut bytes = registry.roster().ok().flatten().ok_or("a roster was written and is not there")?.to_vec();
+    let mut bytes = registry.roster().ok().flatten().ok_or("the local replica list was written but is missing")?.to_vec();
     damage_file(pen, &mut bytes, &[]);
-    note.input("roster", &bytes);
+    note.input("local replica list", &bytes);
     if bytes.is_empty() {
         return Ok(false);
     }
@@ -603,7 +603,7 @@ fn stored(pen: &mut Pen, note: &mut Note) -> Outcome {
 fn config(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
     let cluster = pen.one_in(2);
     let mut bytes = if cluster { CLUSTER.as_bytes().to_vec() } else { NODE.as_bytes().to_vec() };
-    // What stands behind a `#` is an example: now it counts.
+    // Uncomment the example settings.
     if pen.one_in(2) {
         bytes = String::from_utf8_lossy(&bytes).replace("\n# ", "\n").into_bytes();
     }

@@ -1,6 +1,8 @@
-//! Queries over hostile records. A query is asked of the records as they lie in heads and segments, and of the same
-//! records in heads alone with the shards in the other order: the answer, or the kind of failure, is the same. Answers
-//! can be put to JSON, and requests and parts read as they were encoded.
+//! Fuzzes query evaluation over unusual records.
+//!
+//! Each query runs twice: on heads and sealed segments, and on the same records unsealed with the shards in reverse order. Both runs must
+//! give the same result or the same kind of error. Results must serialize to valid JSON, and shard requests and partial results must
+//! round-trip.
 
 use std::mem::discriminant;
 
@@ -18,7 +20,7 @@ use super::world::{self, LENGTH, SECOND, START, TENANT, Worlds};
 use super::{Note, Outcome, queries};
 
 pub(super) fn run(number: u64, pen: &mut Pen, worlds: &mut Option<Worlds>, note: &mut Note) -> Outcome {
-    note.input("the records", &[]);
+    note.input("records", &[]);
     let world = world::of(worlds, number);
     let text = if pen.one_in(2) { queries::drawn(pen) } else { queries::noted(pen, note, &[]) };
     let (kind, stored_alike, query) = question(pen, &text);
@@ -32,20 +34,20 @@ pub(super) fn run(number: u64, pen: &mut Pen, worlds: &mut Option<Worlds>, note:
     let second = gathered(&query, &backward)?;
     match (first, second) {
         (Ok(first), Ok(second)) => {
-            // Numbers that are none are not equal to themselves.
+            // Also compare the debug output, because NaN is not equal to itself.
             if first.outcome != second.outcome && format!("{:?}", first.outcome) != format!("{:?}", second.outcome) {
-                return Err(format!("two orders, two answers:\n{:#?}\n{:#?}", first.outcome, second.outcome));
+                return Err(format!("the result depends on sealing or shard order:\n{:#?}\n{:#?}", first.outcome, second.outcome));
             }
             for encoding in [Encoding::Folded, Encoding::Categorized] {
                 let json = first.to_json(encoding, Took::default());
-                serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("no JSON: {error}"))?;
+                serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("the response is not valid JSON: {error}"))?;
             }
             Ok(true)
         }
         (Err(first), Err(second)) if discriminant(&first) == discriminant(&second) => Ok(true),
-        // What a part takes depends on how its records lie.
+        // Memory use depends on how the records are stored.
         (Err(error), _) | (_, Err(error)) if is_of_memory(&error) => Ok(true),
-        (first, second) => Err(format!("two orders, two outcomes:\n{first:#?}\n{second:#?}")),
+        (first, second) => Err(format!("the outcome depends on sealing or shard order:\n{first:#?}\n{second:#?}")),
     }
 }
 
@@ -61,7 +63,7 @@ fn time(pen: &mut Pen) -> i64 {
     }
 }
 
-/// The kind of a question, whether its answer leaves open how records are stored, and the question.
+/// Generates a query. Returns its kind, whether its result is independent of sealing, and the query.
 fn question(pen: &mut Pen, text: &str) -> (&'static str, bool, Result<Query, QueryError>) {
     let (start, end) = (time(pen), time(pen));
     let (start, end) = if pen.one_in(30) { (start, end) } else { (start.min(end), start.max(end)) };
@@ -86,7 +88,7 @@ fn question(pen: &mut Pen, text: &str) -> (&'static str, bool, Result<Query, Que
                 1 => StreamsWant::Values("app".to_owned()),
                 _ => StreamsWant::Series,
             };
-            // Blocks answer as wholes.
+            // These queries work at block granularity, so their results depend on sealing.
             ("streams", false, Query::streams(want, &[&selector], start, end))
         }
         15 => ("stats", false, Query::stats(&selector, start, end)),
@@ -123,11 +125,11 @@ fn gathered(query: &Query, views: &[&View]) -> Result<Result<Answer, QueryError>
     Ok(gather.finish())
 }
 
-/// One shard's part, by way of the bytes that nodes exchange.
+/// Runs a request on one shard, passing the request and its result through the wire encoding.
 fn scanned(request: &ShardRequest, view: &View) -> Result<Result<Partial, QueryError>, String> {
     let read = ShardRequest::decode(&request.encode());
     if read.as_ref() != Ok(request) {
-        return Err(format!("a request is read otherwise than it was encoded: {request:?} and {read:?}"));
+        return Err(format!("the request {request:?} changed in a round trip to {read:?}"));
     }
     let partial = match scan(request, view) {
         Ok(partial) => partial,
@@ -139,7 +141,7 @@ fn scanned(request: &ShardRequest, view: &View) -> Result<Result<Partial, QueryE
     };
     match Partial::decode(&bytes) {
         Ok(read) if read == partial || format!("{read:?}") == format!("{partial:?}") => Ok(Ok(read)),
-        other => Err(format!("a part is read otherwise than it was encoded: {partial:?} and {other:?}")),
+        other => Err(format!("the partial result {partial:?} changed in a round trip to {other:?}")),
     }
 }
 

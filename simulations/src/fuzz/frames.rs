@@ -1,6 +1,7 @@
-//! What nodes send each other. What decodes, encodes and decodes to the same. Beyond that a link takes any frames and
-//! keeps its bounds, a shard scans any request that decodes, a query gathers any part that does, a node judges any hello
-//! and applies any command.
+//! Fuzzes the messages between nodes.
+//!
+//! Every message that decodes must round-trip. A link must stay within its limits for any frames. Any decodable shard request, partial
+//! result, handshake or cluster command must be processed without a panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -35,7 +36,7 @@ use super::world::{LENGTH, SECOND, START, TENANT, World};
 use super::{Note, Outcome, queries};
 use crate::draw::stream;
 
-/// Bytes that mean something in MessagePack.
+/// Byte sequences that are significant in MessagePack.
 const WORDS: &[&[u8]] = &[
     b"\xc0",
     b"\xc2",
@@ -59,7 +60,7 @@ const WORDS: &[&[u8]] = &[
     b"\x91\x91\x91\x91",
 ];
 
-/// Good messages by what they are, and shards to ask.
+/// Valid messages of every kind, and shards to query.
 pub(super) struct Good {
     messages: Vec<(&'static str, Read, Vec<u8>)>,
     world: World,
@@ -73,13 +74,13 @@ impl Debug for Good {
     }
 }
 
-/// Reads bytes as one kind of message, and whether they were one; what reads otherwise once it was written is told.
+/// Decodes one kind of message. Returns whether the bytes were valid, or an error if the message does not round-trip.
 type Read = fn(&[u8], &Good) -> Outcome;
 
 fn same<T: PartialEq + Debug>(read: T, again: Option<T>) -> Outcome {
     match again {
         Some(again) if again == read || format!("{again:?}") == format!("{read:?}") => Ok(true),
-        again => Err(format!("what is read as {read:?} is written and read as {again:?}")),
+        again => Err(format!("{read:?} changed in a round trip to {again:?}")),
     }
 }
 
@@ -148,10 +149,10 @@ fn command(bytes: &[u8], good: &Good) -> Outcome {
     for mut cluster in [Cluster::default(), good.cluster.clone()] {
         let before = cluster.clone();
         let index = Index(cluster.applied().0 + 1);
-        let applied = cluster.apply(index, bytes).map_err(|error| format!("what decodes is not applied: {error}"))?;
+        let applied = cluster.apply(index, bytes).map_err(|error| format!("a decodable command failed to apply: {error}"))?;
         let state = Cluster::decode(&cluster.encode());
         if state.as_ref().ok() != Some(&cluster) {
-            return Err(format!("{before:?} is {applied:?} by {read:?} and reads as {state:?}"));
+            return Err(format!("applying {read:?} to {before:?} gave {applied:?}, but the new state changed in a round trip to {state:?}"));
         }
     }
     same(read.clone(), Command::decode(&read.encode()).ok())
@@ -320,7 +321,7 @@ fn form() -> Command {
     Command::Form { cluster: ClusterId(9), members: (1..=4).map(member).collect(), highest_replica: ReplicaId(4) }
 }
 
-/// A cluster of four nodes with shards of three copies.
+/// Returns a cluster of four nodes with a replication factor of three.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     let mut ids = ReplicaIds::after(ReplicaId(4));
@@ -328,7 +329,7 @@ fn cluster() -> Cluster {
     let map = plan_initial(&nodes, 4, 3, &mut ids);
     for command in [form(), Command::PlaceShards { map }] {
         let index = Index(cluster.applied().0 + 1);
-        cluster.apply(index, &command.encode()).expect("a command of this version");
+        cluster.apply(index, &command.encode()).expect("the command is valid");
     }
     cluster
 }
@@ -408,7 +409,7 @@ fn damaged(pen: &mut Pen, bytes: &mut Vec<u8>, good: &Good) {
     pen.damage(bytes, WORDS, &others);
 }
 
-/// A request of a peer that is not what any node would ask.
+/// Fuzzes a shard request.
 fn request(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     note.input("request", &[]);
     let Some(query) = asked(pen) else { return Ok(false) };
@@ -435,9 +436,9 @@ fn scanned(request: &ShardRequest, view: &View) -> Option<Partial> {
     Some(scan.finish())
 }
 
-/// A part of a peer that is not what any node would find, merged with one that is, and with itself.
+/// Fuzzes a partial result, and merges it with a valid one and with itself.
 fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
-    note.input("part", &[]);
+    note.input("partial result", &[]);
     let Some(query) = asked(pen) else { return Ok(false) };
     let mut gather = Gather::new(query, TENANT);
     let requests = gather.requests();
@@ -445,7 +446,7 @@ fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let Some(whole) = scanned(request, &good.world.open[pen.below(3)]) else { return Ok(false) };
     let Ok(mut bytes) = whole.encode() else { return Ok(false) };
     damaged(pen, &mut bytes, good);
-    note.input("part", &bytes);
+    note.input("partial result", &bytes);
     let Ok(part) = Partial::decode(&bytes) else { return Ok(false) };
     if let Ok(bytes) = part.encode() {
         same(part.clone(), Partial::decode(&bytes).ok())?;
@@ -457,12 +458,12 @@ fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     }
     if let Ok(answer) = gather.finish() {
         let json = answer.to_json(Encoding::Folded, Took::default());
-        serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("no JSON: {error}"))?;
+        serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("the response is not valid JSON: {error}"))?;
     }
     Ok(true)
 }
 
-/// Two ends of a link, whose frames are changed on their way as no network would change them.
+/// The two ends of a link, whose frames are mutated in transit.
 struct Ends {
     links: [Link; 2],
     now: Duration,
@@ -479,7 +480,7 @@ impl Ends {
         Self { links: [link(0), link(1)], now: Duration::ZERO, wires: [Vec::new(), Vec::new()], taken: 0 }
     }
 
-    /// One event and all that follows of it at this end.
+    /// Handles an event at one end, along with the events that it triggers there.
     fn step(&mut self, at: usize, event: Event) -> Result<(), String> {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
@@ -508,13 +509,13 @@ impl Ends {
             }
             let report = self.links[at].report();
             if report.outstanding > LINK_CREDIT_BYTES as u64 || report.queued > 2 * LINK_QUEUE_BYTES_MAX {
-                return Err(format!("the link is beyond its bounds: {report:?}"));
+                return Err(format!("the link exceeds its credit or queue limit: {report:?}"));
             }
         }
         Ok(())
     }
 
-    /// What an end says of its own accord.
+    /// Generates a random local event at one end.
     fn say(&mut self, pen: &mut Pen, at: usize) -> Result<(), String> {
         let most = if pen.one_in(12) { 600_000 } else { 64 };
         let body = Bytes::from(vec![b'x'; pen.below(most)]);
@@ -572,8 +573,8 @@ fn link(pen: &mut Pen, note: &mut Note) -> Outcome {
                 if pen.one_in(30) {
                     continue;
                 }
-                let header = Header::decode(&header).map_err(|error| format!("its own header: {error}"))?;
-                // A link comes up before it is lied to.
+                let header = Header::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
+                // Let the link come up before mutating its frames.
                 let (header, payload) =
                     if round > 6 && pen.one_in(5) { changed(pen, header, payload) } else { (header, payload) };
                 told.push(format!("{header:?}"));

@@ -1,5 +1,5 @@
-//! Records as programs log them, for who reads sealed blocks: many lines of few kinds, whose values are of each sort that a block
-//! stores in a way of its own, and some that no program would log. It does not know how blocks are written.
+//! Generates realistic records for the block fuzzers: many lines from a few templates, with values of every type that blocks encode
+//! specially, and some unusual ones.
 
 use bytes::Bytes;
 use millpond::block::l1;
@@ -11,7 +11,7 @@ use super::pen::Pen;
 pub(super) const TENANT: &str = "t";
 const ROWS_MAX: usize = 260;
 
-/// What is constant between two values.
+/// Constant text between two values of a template.
 const CONSTANTS: &[&str] = &[
     " ",
     " took ",
@@ -41,7 +41,7 @@ const CONSTANTS: &[&str] = &[
 const WORDS: &[&str] = &["GET", "POST", "alice", "v1", "200", "404", "x", "", "a b", "/a/b", "10.0.0.1", "\u{e9}4"];
 const ODD: &[&str] = &["\0", "\u{1}", "\"", "\\", "\u{10ffff}", "\u{663}", " \" ", "a\0b", "\u{1}7", "\t", "\\\" /"];
 
-/// A sort of values.
+/// A type of value in a line.
 #[derive(Clone, Copy, Debug)]
 enum Sort {
     Small,
@@ -51,9 +51,9 @@ enum Sort {
     Hex,
     Id,
     Word,
-    /// A few times the same, and else another.
+    /// Often one of a few repeated values, otherwise a random one.
     Common,
-    /// Between quotes, with a blank or a slash.
+    /// A quoted string that contains a space or a slash.
     Quoted,
     Odd,
 }
@@ -101,15 +101,15 @@ fn value(pen: &mut Pen, sort: Sort, row: usize) -> String {
     }
 }
 
-/// What lines of a kind are made of: constants, and values in between.
+/// Generates a line template: constants, each followed by a value type.
 fn kind(pen: &mut Pen) -> Vec<(&'static str, Sort)> {
     let parts = 1 + pen.below(6);
-    // What is odd makes most lines differ, and few kinds should.
+    // Unusual values split a template into many, so use them in few templates.
     let sorts = if pen.one_in(4) { SORTS.len() } else { SORTS.len() - 1 };
     (0..parts).map(|_| (pen.pick(CONSTANTS), SORTS[pen.below(sorts)])).collect()
 }
 
-/// Fields beside a line, of a few forms.
+/// Generates structured metadata with one of a few field schemas.
 fn metadata(pen: &mut Pen, form: usize) -> Vec<(Text, Text)> {
     let names: &[&str] = [&[][..], &["trace"], &["trace", "level"], &["level", "trace", "trace"], &["n"]][form];
     let value = |pen: &mut Pen, name: &str| match name {
@@ -120,7 +120,7 @@ fn metadata(pen: &mut Pen, form: usize) -> Vec<(Text, Text)> {
     names.iter().map(|name| ((*name).into(), value(pen, name).as_str().into())).collect()
 }
 
-/// Records of a few streams, as they are sent.
+/// Generates records for a few streams.
 pub(super) fn sent(pen: &mut Pen) -> Vec<StreamRecords> {
     let (kinds, forms) = (1 + pen.below(3), 1 + pen.below(5));
     let kinds: Vec<_> = (0..kinds).map(|_| kind(pen)).collect();
@@ -145,17 +145,17 @@ pub(super) fn sent(pen: &mut Pen) -> Vec<StreamRecords> {
     sent
 }
 
-/// A record with its stream and its offset.
+/// A record with its stream and offset.
 pub(super) type Row = (Stream, u64, Record);
 
-/// The records with their offsets, in the order they were sent.
+/// Assigns offsets to the records, in send order.
 pub(super) fn rows(sent: &[StreamRecords]) -> Vec<Row> {
     let stream = |sent: &StreamRecords| Stream { tenant: TENANT.into(), labels: sent.labels.clone() };
     let records = sent.iter().flat_map(|sent| sent.records.iter().map(move |record| (stream(sent), record.clone())));
     records.zip(0..).map(|((stream, record), offset)| (stream, offset, record)).collect()
 }
 
-/// Puts the records in the order of a sealed block, and writes one of them.
+/// Sorts the rows into sealed order and encodes them as a block.
 pub(super) fn seal(rows: &mut [Row]) -> Bytes {
     rows.sort_by(|a, b| (&a.0, a.2.timestamp, a.1).cmp(&(&b.0, b.2.timestamp, b.1)));
     let mut encoder = l1::Encoder::new();
@@ -166,7 +166,7 @@ pub(super) fn seal(rows: &mut [Row]) -> Bytes {
     encoder.finish()
 }
 
-/// A part of one of the lines, mostly a short one.
+/// Returns a random, usually short substring of one of the lines.
 pub(super) fn cut(pen: &mut Pen, rows: &[Row]) -> String {
     let line: Vec<char> = rows[pen.below(rows.len())].2.line.as_str().chars().collect();
     let from = pen.below(line.len() + 1);

@@ -1,12 +1,11 @@
-//! Fuzzing by name and number: input N of a target follows from the target and N alone, so that what one run found is
-//! found again by its number, for as long as this room stays as it is. What must outlive that is kept as a test where it
-//! was mended.
+//! Deterministic fuzzing. Input N of a target depends only on the target and N, so a finding can be reproduced by its number while this
+//! module is unchanged. To keep a finding longer, add a regression test next to the fix.
 //!
-//! There is no coverage to steer by. Instead most inputs are good ones, drawn with the structure that their reader
-//! expects and then damaged in a few places, so that they get past its first check; [`Tried`] says of each whether it was
-//! taken. Every target asserts more than that nothing panics: its file says what.
+//! The fuzzer is not coverage-guided. It generates valid structured inputs and mutates them in a few places, so that they get past the
+//! first validation. [`Tried`] reports whether each input was accepted. Besides the absence of panics, every target checks the properties
+//! described in its module.
 //!
-//! This room does not know time: [`Target::time_max`] says how much an input may take, and who runs it looks at the clock.
+//! The caller is responsible for enforcing [`Target::time_max`].
 
 mod blocks;
 mod disk;
@@ -34,36 +33,35 @@ use millpond_actors::client::dialect::Dialect;
 use crate::draw::stream;
 use pen::Pen;
 
-/// Bytes of an input that are shown with a finding.
+/// Maximum bytes of an input to print with a finding.
 const SHOWN_BYTES_MAX: usize = 4_096;
 
-/// What is fuzzed.
+/// A fuzz target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// LogQL texts: what parses prints and parses to the same again, errors point into the text.
+    /// LogQL text. Parsed queries round-trip through printing, and error positions are within the text.
     Parser,
-    /// Queries over hostile records: the answer does not depend on what is sealed, nor on the order of shards.
+    /// Queries over unusual records. The result does not depend on sealing or on the order of shards.
     Evaluator,
-    /// Bodies of pushes, with their encodings: what is accepted keeps the bounds, and is stored and read as it was.
+    /// Push bodies and their content encodings. Accepted records respect the limits and are stored unchanged.
     Push,
-    /// Parameters of queries: what is accepted travels to a shard and back to a client.
+    /// Query parameters. Accepted queries can be sent to a shard and produce valid JSON.
     Params,
-    /// What nodes send each other: what decodes encodes to the same, and nothing of it breaks a link, a scan or a merge.
+    /// Messages between nodes. Decoded messages round-trip, and never break a link, a scan or the merging of results.
     Frames,
-    /// What lies on a disk: damaged files are refused, and what is read is what was written.
+    /// Files on disk. Corrupted files are rejected or read consistently.
     Disk,
-    /// Sealed blocks with wrong columns under right checksums: each question ends, and what is read is written again.
+    /// Sealed blocks with corrupted columns and valid checksums. Every scan terminates, and decoded rows can be encoded again.
     Blocks,
-    /// Searches in many records: they keep what looking at each keeps.
+    /// Batch searches. They return the same rows as filtering each record.
     Scan,
-    /// Files and bodies in the forms that people have: they are read alike however they are cut, and lose no field.
+    /// Log files and bodies in common formats. Parsing does not depend on chunk boundaries and loses no fields.
     Reader,
-    /// Bodies and streams of another protocol: read as they were written, and alike however they are cut.
+    /// Bodies and streams of another ingest protocol. They round-trip, and parsing does not depend on chunk boundaries.
     Protocol(&'static str, Dialect),
 }
 
 impl Target {
-    /// All of them.
     pub const ALL: [Self; 17] = [
         Self::Parser,
         Self::Evaluator,
@@ -84,7 +82,7 @@ impl Target {
         Self::Protocol("gelf", Dialect::Gelf),
     ];
 
-    /// Its name on the command line.
+    /// Returns the target's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Self::Parser => "parser",
@@ -100,17 +98,17 @@ impl Target {
         }
     }
 
-    /// The target of this name.
+    /// Looks up a target by name.
     pub fn of(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|target| target.name() == name)
     }
 
-    /// How much of a processor an input of so many bytes may take, in a build that is optimised.
+    /// Returns the CPU time limit for an input of the given size, in an optimized build.
     pub fn time_max(self, bytes: usize) -> Duration {
         let pages = u32::try_from(bytes.div_ceil(4_096).max(1)).unwrap_or(u32::MAX);
         match self {
             Self::Parser => Duration::from_millis(100) * pages,
-            // One form is put to eleven questions, each of which compiles its expressions.
+            // One parameter set is used for eleven queries, each of which compiles its regular expressions.
             Self::Params
             | Self::Push
             | Self::Frames
@@ -124,36 +122,35 @@ impl Target {
     }
 }
 
-/// What became of an input.
+/// The result of an input that passed all checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
-    /// Of which kind it was.
+    /// The kind of input, for statistics.
     pub kind: &'static str,
-    /// Whether what read it took it.
+    /// Whether the code under test accepted the input.
     pub taken: bool,
-    /// Its bytes.
     pub input: Vec<u8>,
 }
 
 impl Tried {
-    /// What went wrong with an input that nothing was found in so far.
+    /// Turns this result into a finding with the given description.
     pub fn finding(self, what: &str) -> Finding {
         Finding { what: format!("{}: {what}", self.kind), input: shown(&self.input), bytes: self.input }
     }
 }
 
-/// What went wrong.
+/// An input that failed a check.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// Which promise was broken.
+    /// A description of the failure.
     pub what: String,
-    /// The input, as far as it is shown.
+    /// A printable, possibly truncated form of the input.
     pub input: String,
-    /// Its bytes.
+    /// The complete input.
     pub bytes: Vec<u8>,
 }
 
-/// What an input is of, and its bytes: noted before it is read, so that a panic can be told with it.
+/// The current input and its kind. It is recorded before it is run, so that a panic can be reported with it.
 #[derive(Debug, Default)]
 struct Note {
     kind: &'static str,
@@ -172,14 +169,14 @@ impl Note {
     }
 }
 
-/// What a target came to: taken or not, or the promise that was broken.
+/// Whether a target accepted its input, or a description of the failed check.
 type Outcome = Result<bool, String>;
 
-/// A target, with what is made once for many inputs.
+/// Runs inputs of one target, and caches the fixtures that they share.
 #[derive(Debug)]
 pub struct Fuzzer {
     target: Target,
-    /// Further good inputs.
+    /// Additional valid inputs to mutate.
     corpus: Vec<Vec<u8>>,
     frames: Option<frames::Good>,
     disk: Option<disk::Good>,
@@ -187,11 +184,11 @@ pub struct Fuzzer {
 }
 
 thread_local! {
-    /// What the last panic of this thread said, and where.
+    /// The message and location of this thread's last panic.
     static SAID: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Panics of inputs are told with them, not when they happen: some are caught where they are expected.
+/// Installs a hook that records panics on the fuzz thread instead of printing them, because some are expected and caught.
 fn hear_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -206,20 +203,17 @@ fn hear_panics() {
     });
 }
 
-/// The name of a thread whose panics are findings.
+/// The name of the fuzz thread. Its panics are reported as findings.
 pub const THREAD: &str = "fuzz";
 
 impl Fuzzer {
-    /// Of a target; the corpus is further good inputs, on which its inputs depend as well.
+    /// Creates a fuzzer. `corpus` holds additional valid inputs, and changes which inputs are generated.
     pub fn new(target: Target, corpus: Vec<Vec<u8>>) -> Self {
         hear_panics();
         Self { target, corpus, frames: None, disk: None, worlds: None }
     }
 
-    /// Makes and runs an input, in a thread whose name is [`THREAD`] and whose stack is as large as those of a node.
-    ///
-    /// # Errors
-    /// What went wrong.
+    /// Generates and runs one input. Call this on a thread named [`THREAD`] with the same stack size as a node's threads.
     pub fn run(&mut self, number: u64) -> Result<Tried, Finding> {
         let mut note = Note::default();
         let mut pen = Pen::new(stream(number, self.target.name()));
@@ -229,7 +223,7 @@ impl Fuzzer {
             Ok(Err(what)) => what,
             Err(_) => SAID.take().unwrap_or_else(|| "a panic in another thread".to_owned()),
         };
-        // What was made once may be half changed.
+        // The failure may have left the cached fixtures in an inconsistent state.
         (self.frames, self.disk, self.worlds) = (None, None, None);
         Err(note.tried(false).finding(&what))
     }
@@ -250,7 +244,7 @@ impl Fuzzer {
     }
 }
 
-/// Text as it is, other bytes escaped, cut where it is long.
+/// Formats an input for printing. Binary data is escaped, and long inputs are truncated.
 fn shown(input: &[u8]) -> String {
     let part = &input[..input.len().min(SHOWN_BYTES_MAX)];
     let text = match std::str::from_utf8(part) {

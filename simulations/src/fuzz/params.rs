@@ -1,6 +1,5 @@
-//! Parameters as they come in URLs and forms. What is encoded decodes to the same. What becomes of them a query travels
-//! to a shard as it is, and has an answer in JSON where no shard has anything; moments and durations are what they are
-//! written as.
+//! Fuzzes URL and form parameters. Percent-encoding must round-trip. Any query built from the parameters must round-trip as a shard request
+//! and give valid JSON for an empty result. Timestamps must round-trip, and durations must be positive.
 
 use millpond::id::ShardId;
 use millpond::protocol::{BodyKind, Encoding as ContentEncoding};
@@ -129,30 +128,30 @@ fn damaged(pen: &mut Pen, text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// A moment and a duration, each by both readers.
+/// Fuzzes the API and CLI parsers for timestamps and durations.
 fn moments(pen: &mut Pen, note: &mut Note) -> Outcome {
     let text = pen.pick(VALUES);
     let text = damaged(pen, text);
-    note.input("moment", text.as_bytes());
+    note.input("timestamp", text.as_bytes());
     let nanoseconds = parse_time("t", &text);
     let shown = |time: i64| moment::parse(&moment::format(time));
     if let Ok(time) = nanoseconds
         && time > i64::MIN + 1_000_000
         && shown(time) != Some(time - time.rem_euclid(1_000_000))
     {
-        return Err(format!("{time} is shown as {:?}, which is read as {:?}", moment::format(time), shown(time)));
+        return Err(format!("{time} is formatted as {:?}, which parses as {:?}", moment::format(time), shown(time)));
     }
     let duration = parse_duration("d", &text);
     if duration.as_ref().is_ok_and(|duration| *duration <= 0) {
-        return Err(format!("{duration:?} is no duration"));
+        return Err(format!("accepted the non-positive duration {duration:?}"));
     }
     let other = moment::parse_duration(&text);
     if other.as_ref().is_ok_and(std::time::Duration::is_zero) {
-        return Err("a duration of the command line is zero".to_owned());
+        return Err("the CLI parser accepted a zero duration".to_owned());
     }
     let shard = parse_shard(&text, 16);
     if shard.as_ref().is_ok_and(|ShardId(shard)| *shard >= 16) {
-        return Err(format!("{shard:?} is no shard of 16"));
+        return Err(format!("accepted {shard:?}, but there are only 16 shards"));
     }
     Ok(nanoseconds.is_ok() || duration.is_ok() || other.is_ok() || moment::parse(&text).is_some() || shard.is_ok())
 }
@@ -175,9 +174,9 @@ fn headers(pen: &mut Pen, note: &mut Note) -> Outcome {
     let (push, records) = (BodyKind::of_push(Some(&text)), BodyKind::of_records(Some(&text)));
     let encoding = ContentEncoding::from_header(Some(&text));
     for error in [push.as_ref().err(), records.as_ref().err(), encoding.as_ref().err()].into_iter().flatten() {
-        // What was sent is told again, but not all of it.
+        // The error may quote the header, but must truncate it.
         if error.to_string().len() > 1_024 {
-            return Err(format!("the refusal is as long as the header: {error}"));
+            return Err(format!("the error message is too long: {error}"));
         }
     }
     Ok(push.is_ok() || records.is_ok() || encoding.is_ok())
@@ -208,15 +207,15 @@ fn form(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
     let mut text = encoded.join("&");
     if pen.one_in(3) {
         text = damaged(pen, &text);
-        note.input("form changed", text.as_bytes());
+        note.input("mutated form", text.as_bytes());
     } else {
         note.input("form", text.as_bytes());
-        let Ok(params) = Params::of_url(Some(&text)) else { return Err("what was encoded is not read".to_owned()) };
+        let Ok(params) = Params::of_url(Some(&text)) else { return Err("correctly encoded parameters failed to parse".to_owned()) };
         for (name, _) in &pairs {
             let first =
                 pairs.iter().find(|(other, value)| other == name && !value.is_empty()).map(|(_, value)| value.as_str());
             if params.get(name) != first {
-                return Err(format!("{name:?} is read as {:?}", params.get(name)));
+                return Err(format!("parameter {name:?} was parsed as {:?}", params.get(name)));
             }
         }
     }
@@ -227,14 +226,14 @@ fn form(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
         travels(&question)?;
         taken = true;
     }
-    // A tail begins with these, and sends frames.
+    // Also check the parameters that a tail uses, and its frame encoding.
     let tail = plan::parse(params.get("query").unwrap_or_default()).is_ok()
         && params.number("limit").and_then(plan::limit).is_ok();
     let _ = tail_frame(&[], Encoding::Categorized);
     Ok(taken || tail)
 }
 
-/// Every question that these parameters can be of, as the listeners put it.
+/// Builds every kind of query from the parameters, as the HTTP handlers do.
 fn questions(pen: &mut Pen, params: &Params) -> Vec<Result<Query, QueryError>> {
     let time = |name: &str, default: i64| params.get(name).map_or(Ok(default), |text| parse_time(name, text));
     let now = 1_700_000_000_000_000_000 + (pen.number() & 0xffff_ffff).cast_signed();
@@ -282,10 +281,10 @@ fn travels(query: &Query) -> Result<(), String> {
     for request in gather.requests() {
         let read = ShardRequest::decode(&request.encode());
         if read.as_ref() != Ok(&request) {
-            return Err(format!("the request {request:?} is read as {read:?}"));
+            return Err(format!("the request {request:?} changed in a round trip to {read:?}"));
         }
     }
     let Ok(answer) = gather.finish() else { return Ok(()) };
     let json = answer.to_json(Encoding::Folded, Took::default());
-    serde_json::from_slice::<serde_json::Value>(&json).map(|_| ()).map_err(|error| format!("no JSON: {error}"))
+    serde_json::from_slice::<serde_json::Value>(&json).map(|_| ()).map_err(|error| format!("the response is not valid JSON: {error}"))
 }

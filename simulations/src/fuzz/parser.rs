@@ -1,5 +1,5 @@
-//! Texts as LogQL. What parses is printed, and what is printed parses to the same tree and prints the same; what is
-//! refused is refused at a place in the text.
+//! Fuzzes the LogQL parser. A parsed query must print to text that parses to the same tree, and an error must point to a position in the
+//! text.
 
 use millpond::limits::QUERY_TEXT_BYTES_MAX;
 use millpond::query::error::{ParseCause, QueryError};
@@ -18,7 +18,7 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
         Ok(expr) => expr,
         Err(error) => {
             if compiled.as_ref() != Err(&error) {
-                return Err(format!("the parser refuses it ({error}) and the planner says {compiled:?}"));
+                return Err(format!("the parser rejects the query ({error}), but the planner returns {compiled:?}"));
             }
             return points_inside(&text, &error).map(|()| false);
         }
@@ -26,14 +26,14 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
     let printed = expr.to_string();
     match parser::parse(&printed) {
         Ok(again) if again == expr => {}
-        Ok(again) => return Err(format!("{printed:?} is another query: {again:?} rather than {expr:?}")),
-        // Printed it may be longer than what a client may send.
+        Ok(again) => return Err(format!("{printed:?} parses as {again:?}, expected {expr:?}")),
+        // The printed form may exceed the query length limit.
         Err(QueryError::Parse { cause: ParseCause::TooLong { .. }, .. }) if printed.len() > QUERY_TEXT_BYTES_MAX => {}
-        Err(error) => return Err(format!("it prints as {printed:?}, which does not parse: {error}")),
+        Err(error) => return Err(format!("the query prints as {printed:?}, which does not parse: {error}")),
     }
     match compiled {
         Ok(same) if same == expr => Ok(true),
-        Ok(other) => Err(format!("the planner reads another query: {other:?}")),
+        Ok(other) => Err(format!("the planner parses a different query: {other:?}")),
         Err(error) => points_inside(&text, &error).map(|()| true),
     }
 }
@@ -46,21 +46,21 @@ fn selector(text: &str) -> Result<(), String> {
             match parser::parse_selector(&printed) {
                 Ok(again) if again == matchers => Ok(()),
                 Err(_) if printed.len() > QUERY_TEXT_BYTES_MAX => Ok(()),
-                other => Err(format!("the selector prints as {printed:?}, which reads as {other:?}")),
+                other => Err(format!("the selector prints as {printed:?}, which parses as {other:?}")),
             }
         }
         Err(error) => points_inside(text, &error),
     }
 }
 
-/// Whether the error names a character of the text, or the place right behind it.
+/// Checks that the error points to a character of the text, or just past the end of a line.
 fn points_inside(text: &str, error: &QueryError) -> Result<(), String> {
     let QueryError::Parse { line, column, .. } = error else {
-        return Err(format!("it is refused, but not as a text: {error:?}"));
+        return Err(format!("expected a parse error, got {error:?}"));
     };
     let found = text.split('\n').nth(*line as usize - 1);
     match found.map(|line| line.chars().count() + 1) {
         Some(past) if (1..=past).contains(&(*column as usize)) => Ok(()),
-        Some(_) | None => Err(format!("the error points outside: {error}")),
+        Some(_) | None => Err(format!("the error position is outside the text: {error}")),
     }
 }

@@ -1,13 +1,13 @@
-//! Draws, and damage: what is done to good bytes to make them hostile. It does not know what the bytes mean.
+//! The fuzzer's random generator and format-independent byte mutations.
 
 use millpond::storage::lossy::Draws;
 
-/// The longest input that damage makes of a shorter one.
+/// The size up to which mutations grow an input.
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;
-/// Damages to one input, at most.
+/// Maximum number of mutations per input.
 const DAMAGES_MAX: u64 = 6;
 
-/// A stream of draws.
+/// A random generator that can also mutate bytes.
 #[derive(Clone, Debug)]
 pub(super) struct Pen(Draws);
 
@@ -16,9 +16,9 @@ impl Pen {
         Self(draws)
     }
 
-    /// Below `bound`.
+    /// Returns a value in `0..bound`.
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.0.below(bound as u64)).expect("below a number of that type")
+        usize::try_from(self.0.below(bound as u64)).expect("the value is below a usize bound")
     }
 
     pub(super) fn draw(&mut self) -> u64 {
@@ -29,12 +29,12 @@ impl Pen {
         self.0.below(times) == 0
     }
 
-    /// One of several, of which there is at least one.
+    /// Returns a random element of a non-empty slice.
     pub(super) fn pick<'a, T: ?Sized>(&mut self, from: &[&'a T]) -> &'a T {
         from[self.below(from.len())]
     }
 
-    /// Small numbers mostly, and those at which something ends.
+    /// Returns a number that is biased towards small and boundary values.
     pub(super) fn number(&mut self) -> u64 {
         let power = 1_u64 << self.0.below(64);
         match self.0.below(6) {
@@ -47,7 +47,7 @@ impl Pen {
         }
     }
 
-    /// The same with a sign.
+    /// Like `number`, but signed.
     pub(super) fn signed(&mut self) -> i64 {
         let number = self.number();
         match self.0.below(4) {
@@ -58,7 +58,7 @@ impl Pen {
         }
     }
 
-    /// Damages bytes in a few places, with words that mean something to their reader and parts of other good inputs.
+    /// Applies a few mutations. `words` is a dictionary of tokens to insert, and `others` holds valid inputs to splice from.
     pub(super) fn damage(&mut self, bytes: &mut Vec<u8>, words: &[&[u8]], others: &[&[u8]]) {
         let times = if self.one_in(4) { 1 + self.0.below(DAMAGES_MAX) } else { 1 };
         for _ in 0..times {
@@ -91,7 +91,7 @@ impl Pen {
         }
     }
 
-    /// A number of one to eight bytes, the lowest or the highest first, or as a varint.
+    /// Overwrites bytes with a number: little-endian or big-endian of one to eight bytes, or a varint.
     fn set_number(&mut self, bytes: &mut Vec<u8>) {
         let number = self.number();
         let width = 1 << self.0.below(4);
@@ -105,7 +105,7 @@ impl Pen {
         bytes.splice(at..end, encoded);
     }
 
-    /// A range of at most so many bytes.
+    /// Returns a random range of at most `most` bytes.
     fn range(&mut self, len: usize, most: usize) -> std::ops::Range<usize> {
         let at = self.below(len + 1);
         let most = if self.one_in(4) { most } else { most.min(16) };
@@ -117,7 +117,7 @@ impl Pen {
         bytes.drain(range);
     }
 
-    /// Twice mostly, and now and then a thousand times.
+    /// Repeats a range, usually a few times and occasionally up to about a thousand.
     fn repeat(&mut self, bytes: &mut Vec<u8>) {
         let range = self.range(bytes.len(), 256);
         let piece = bytes[range.clone()].to_vec();
@@ -130,7 +130,7 @@ impl Pen {
         bytes.truncate(self.below(bytes.len() + 1));
     }
 
-    /// Once, many times, or twice around something: what opens and closes nests.
+    /// Inserts a token once or many times. A second repeated token is sometimes inserted elsewhere, to produce deep nesting.
     fn insert_word(&mut self, bytes: &mut Vec<u8>, words: &[&[u8]]) {
         let word = self.pick(words);
         let times = if self.one_in(12) { 1 + self.below(400) } else { 1 };
@@ -165,7 +165,7 @@ impl Pen {
     }
 }
 
-/// As protobuf writes numbers.
+/// Encodes a protobuf varint.
 pub(super) fn varint(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {

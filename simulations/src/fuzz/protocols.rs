@@ -1,5 +1,5 @@
-//! Bodies and streams of the protocols beside Loki's. One that is not damaged gives the records that were written into it. Of any other,
-//! what is accepted keeps the bounds and is stored as it was. A stream has the same messages however it is cut.
+//! Fuzzes the ingest protocols other than Loki's. An unmodified body must decode to the records that were encoded. Records accepted from a
+//! mutated body must respect the limits and be stored unchanged. Stream framing must not depend on chunk boundaries.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -61,7 +61,7 @@ const WORDS: &[&[u8]] = &[
     b"{\"arrayValue\":{\"values\":[",
 ];
 
-/// Bodies with what `Dialect` does not write.
+/// Bodies that use protocol features that `Dialect` does not produce.
 const RICH: &[(BodyKind, &[u8])] = &[
     (BodyKind::OtlpProtobuf, b"\x0a\x3b\x12\x39\x0a\x03\x0a\x01s\x12\x32\x10\x0d\x4a\x02\xab\xcd\x45\x01\0\0\0\x2a\x11\x2a\x0f\x0a\x02\x10\x01\x0a\x09\x21\0\0\0\0\0\0\xf8\x3f\x32\x12\x0a\x01k\x12\x0d\x32\x0b\x0a\x09\x0a\x01a\x12\x04\x3a\x02\xff\x00"),
     (BodyKind::OtlpJson, br#"{"resourceLogs":[{"scopeLogs":[{"scope":{"name":"s"},"logRecords":[{"severityNumber":9,"traceId":"AB","body":{"arrayValue":{"values":[{"intValue":"1"},{}]}},"attributes":[{"key":"k","value":{"kvlistValue":{"values":[{"key":"a","value":{"doubleValue":"NaN"}}]}}}]}]}]}]}"#),
@@ -98,11 +98,11 @@ fn as_written(kind: BodyKind, body: &Bytes, samples: &[Sample<'_>]) -> Result<()
     if intake.accepted == samples.len() && samples.iter().all(is_there) {
         Ok(())
     } else {
-        Err(format!("{samples:?} are read as {intake:?}"))
+        Err(format!("{samples:?} decoded as {intake:?}"))
     }
 }
 
-/// Where messages end when a stream comes in pieces of this size, and whether it cannot be followed behind them.
+/// Feeds a stream in chunks of `piece` bytes. Returns the message end offsets, and whether framing failed after them.
 fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
     let (mut framer, mut ends, mut at, mut come) = (Framer::new(framing), Vec::new(), 0, 0);
     loop {
@@ -120,14 +120,14 @@ fn ends(framing: Framing, stream: &[u8], piece: usize) -> (Vec<usize>, bool) {
 fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String> {
     let (cut, whole) = (ends(framing, body, 1 + pen.below(40)), ends(framing, body, body.len()));
     if cut != whole {
-        return Err(format!("its messages end at {whole:?}, and in pieces at {cut:?}"));
+        return Err(format!("the messages end at {whole:?}, but at {cut:?} when fed in chunks"));
     }
     match framing {
         Framing::Syslog => {
             let framed = syslog::framed(body);
             (ends(framing, &framed, framed.len()).0 == [framed.len()])
                 .then_some(())
-                .ok_or("as a datagram it is not one message")?;
+                .ok_or("the datagram was not framed as exactly one message")?;
         }
         Framing::Gelf => as_chunks(pen, body)?,
         Framing::Forward => {
@@ -141,7 +141,7 @@ fn as_stream(pen: &mut Pen, framing: Framing, body: &Bytes) -> Result<(), String
     Ok(())
 }
 
-/// A Fluent message ends where its framer says, however it arrives, and its pieces can be decoded.
+/// Checks that incremental parsing of a Fluent message agrees with the framer, and that its pieces can be decoded.
 fn as_chunk(pen: &mut Pen, stream: &Bytes) -> Result<(), String> {
     let (mut outline, mut at, mut come, step) = (Outline::default(), 0, 0, 1 + pen.below(40));
     while !outline.is_whole() && come < stream.len() {
@@ -151,7 +151,7 @@ fn as_chunk(pen: &mut Pen, stream: &Bytes) -> Result<(), String> {
     }
     let framed = Framer::new(Framing::Forward).next(stream).ok().flatten();
     if outline.is_whole().then_some(at) != framed {
-        return Err(format!("its outline ends at {at}, and its frame at {framed:?}"));
+        return Err(format!("the outline ends at {at}, but the frame ends at {framed:?}"));
     }
     let source = |range: std::ops::Range<u64>| -> Box<dyn std::io::Read + Send> {
         Box::new(std::io::Cursor::new(stream.slice(range.start as usize..range.end as usize)))
@@ -163,7 +163,7 @@ fn as_chunk(pen: &mut Pen, stream: &Bytes) -> Result<(), String> {
     Ok(())
 }
 
-/// Chunks in any order give what one datagram gives, whatever another sender sends between them.
+/// Checks that GELF chunks reassemble to the original datagram in any order, even when interleaved with another sender's chunks.
 fn as_chunks(pen: &mut Pen, body: &[u8]) -> Result<(), String> {
     let (mut datagrams, from, other) =
         (GelfDatagrams::default(), IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
@@ -179,7 +179,7 @@ fn as_chunks(pen: &mut Pen, body: &[u8]) -> Result<(), String> {
     }
     let is_same =
         count == 0 || body.starts_with(b"\x1e\x0f") || joined == datagrams.take(Duration::from_secs(9), from, body);
-    if is_same { Ok(()) } else { Err(format!("its chunks give {joined:?}")) }
+    if is_same { Ok(()) } else { Err(format!("the chunks reassembled to {joined:?}")) }
 }
 
 pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
@@ -203,7 +203,7 @@ pub(super) fn run(pen: &mut Pen, dialect: Dialect, corpus: &[Vec<u8>], note: &mu
         ];
         kind = siblings.iter().find(|(of, _)| *of == kind && pen.one_in(10)).map_or(kind, |(_, sibling)| *sibling);
     }
-    note.input(if is_whole { "whole" } else { "damaged" }, &body);
+    note.input(if is_whole { "unmodified" } else { "mutated" }, &body);
     let Ok(body) = inflate(kind, Encoding::Identity, body.into(), &mut |_| true) else { return Ok(false) };
     if is_whole {
         as_written(kind, &body, &samples)?;

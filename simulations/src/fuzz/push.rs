@@ -1,6 +1,7 @@
-//! Bodies of pushes, with their encodings. What inflates keeps its bound; a body that was encoded here inflates to what
-//! it was. What is accepted keeps the bounds of `limits`, is counted right, judged the same again, and is stored as a
-//! batch and read from it as it was.
+//! Fuzzes push bodies and their content encodings.
+//!
+//! Decompression must respect the size limit and round-trip. Decoding must be deterministic. Accepted records must respect `limits`, be
+//! counted correctly, and round-trip through a batch.
 
 use std::io::Write as _;
 
@@ -18,7 +19,7 @@ use millpond::protocol::{Acceptance, BodyKind, Encoding, Intake, Preset, decode,
 use super::pen::{Pen, varint};
 use super::{Note, Outcome};
 
-/// What the clock says.
+/// The current time during fuzzing.
 pub(super) const NOW: i64 = 1_700_000_000_000_000_000;
 
 const WORDS: &[&[u8]] = &[
@@ -112,13 +113,13 @@ const LINES: &[&str] = &[
     "\u{feff}line",
 ];
 
-/// Text as JSON writes it, or as it might but does not.
+/// Encodes a JSON string, sometimes with every character escaped.
 fn quoted(pen: &mut Pen, text: &str) -> String {
     if pen.one_in(8) {
         let escapes: String = text.chars().map(|c| format!("\\u{:04x}", (c as u32).min(0xffff))).collect();
         return format!("\"{escapes}\"");
     }
-    serde_json::to_string(text).expect("text has a form in JSON")
+    serde_json::to_string(text).expect("a string serializes to JSON")
 }
 
 fn line(pen: &mut Pen) -> String {
@@ -186,7 +187,7 @@ fn ndjson(pen: &mut Pen) -> Vec<u8> {
     body.into_bytes()
 }
 
-/// A field of bytes.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
     [varint(number << 3 | 2), varint(bytes.len() as u64), bytes.to_vec()].concat()
 }
@@ -216,9 +217,9 @@ fn protobuf(pen: &mut Pen) -> Vec<u8> {
     body
 }
 
-/// The body with its content encoding; the encoder is one that clients use.
+/// Compresses a body with the given content encoding, using the same encoders as clients.
 fn encoded(encoding: Encoding, body: &[u8]) -> Vec<u8> {
-    const MEMORY: &str = "memory takes every write";
+    const MEMORY: &str = "writing to memory cannot fail";
     match encoding {
         Encoding::Identity => body.to_vec(),
         Encoding::Gzip => {
@@ -236,7 +237,7 @@ fn encoded(encoding: Encoding, body: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A small body of which much comes, or claims to.
+/// Returns a decompression bomb.
 fn bomb(pen: &mut Pen, encoding: Encoding) -> Vec<u8> {
     let inflated = vec![b' '; 1 << (10 + pen.below(14))];
     encoded(encoding, &inflated)
@@ -261,7 +262,7 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
         0 => Encoding::Gzip,
         1 => Encoding::Deflate,
         2 => Encoding::Zstd,
-        // A damaged push that is compressed twice cannot always be told from one that is compressed once.
+        // Skip Snappy for protobuf: a mutated body that is compressed twice can be indistinguishable from one compressed once.
         3 if kind != BodyKind::LokiProtobuf => Encoding::Snappy,
         _ => Encoding::Identity,
     };
@@ -272,17 +273,17 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
         note.input("bomb", &sent);
     } else if pen.one_in(6) {
         pen.damage(&mut sent, &[], others);
-        note.input("encoding changed", &sent);
+        note.input("mutated encoding", &sent);
     } else {
         note.input(name, &sent);
         let read = inflate(kind, encoding, sent.clone().into(), &mut |_| true);
         if read.as_ref().is_ok_and(|read| *read != body) || (read.is_err() && !body.is_empty()) {
-            return Err(format!("it inflates to {read:?} rather than to {:?}", body.escape_ascii().to_string()));
+            return Err(format!("the body decompressed to {read:?}, expected {:?}", body.escape_ascii().to_string()));
         }
     }
     let Ok(inflated) = inflate(kind, encoding, sent.clone().into(), &mut |_| true) else { return Ok(false) };
     if inflated.len() > REQUEST_INFLATED_BYTES_MAX {
-        return Err(format!("{} bytes inflate to {}", sent.len(), inflated.len()));
+        return Err(format!("{} bytes decompressed to {}, which exceeds the limit", sent.len(), inflated.len()));
     }
     let acceptance =
         Acceptance { now: NOW, latest: NOW, oldest: if pen.one_in(2) { None } else { Some(NOW - 3_600_000_000_000) } };
@@ -292,27 +293,27 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
 pub(super) fn read(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Outcome {
     let Ok(mut intake) = decode(kind, body, acceptance, preset) else { return Ok(false) };
     if decode(kind, body, acceptance, preset).as_ref() != Ok(&intake) {
-        return Err("it is judged otherwise the second time".to_owned());
+        return Err("decoding the same body twice gave different results".to_owned());
     }
     intake.streams.extend(intake.keyed.drain(..).map(|keyed| keyed.stream));
     counted(&intake)?;
     for stream in &intake.streams {
-        // `service_name` may come on top.
+        // Ingest may add `service_name`.
         if stream.labels.is_empty() || stream.labels.len() > LABELS_MAX + 1 {
             return Err(format!("a stream has {} labels", stream.labels.len()));
         }
         for record in &stream.records {
             let ahead = i64::try_from(TIMESTAMP_AHEAD_MAX.as_nanos()).expect("minutes");
             if record.timestamp > NOW + ahead || acceptance.oldest.is_some_and(|oldest| record.timestamp < oldest) {
-                return Err(format!("a record of {} was accepted at {NOW}", record.timestamp));
+                return Err(format!("a record with timestamp {} was accepted at {NOW}", record.timestamp));
             }
             let bytes: usize = record.metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-            // `detected_level` may come on top.
+            // Ingest may add `detected_level`.
             let sound = record.line.len() <= LINE_BYTES_MAX
                 && record.metadata.len() <= METADATA_FIELDS_MAX + 1
                 && bytes <= METADATA_BYTES_MAX + 64;
             if !sound {
-                return Err(format!("a record beyond the bounds was accepted: {record:?}"));
+                return Err(format!("a record that exceeds the limits was accepted: {record:?}"));
             }
         }
     }
@@ -327,21 +328,21 @@ fn counted(intake: &Intake) -> Result<(), String> {
         || refusals.named.len() > REFUSALS_NAMED_MAX
         || (refusals.named.is_empty() && named > 0)
     {
-        return Err(format!("{records} records, and it says {intake:?}"));
+        return Err(format!("the counts do not match the {records} decoded records: {intake:?}"));
     }
     let _ = refusals.to_string();
     Ok(())
 }
 
-/// Stores what was accepted as a batch and reads it back.
+/// Checks that the accepted records round-trip through a batch.
 fn stored(intake: Intake) -> Outcome {
     let streams: Vec<_> = intake.streams.into_iter().filter(|stream| !stream.records.is_empty()).collect();
     if !(1..=BATCH_ROWS_MAX).contains(&intake.accepted) {
         return Ok(intake.accepted > 0);
     }
     let bytes = Encoder::new().encode("t", &streams);
-    let batch = L0::open(bytes.clone()).map_err(|error| format!("its batch does not open: {error}"))?;
-    let rows = batch.rows(0, Projection::ALL).map_err(|error| format!("its batch has no rows: {error}"))?;
+    let batch = L0::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
+    let rows = batch.rows(0, Projection::ALL).map_err(|error| format!("the rows of the encoded batch do not decode: {error}"))?;
     let mut row = 0;
     for stream in &streams {
         for record in &stream.records {
@@ -351,7 +352,7 @@ fn stored(intake: Intake) -> Outcome {
                 && rows.line(row) == record.line.as_str()
                 && rows.metadata(row).eq(metadata);
             if !same {
-                return Err(format!("row {row} of its batch is not {record:?}"));
+                return Err(format!("row {row} of the batch differs from {record:?}"));
             }
             row += 1;
         }
@@ -359,11 +360,11 @@ fn stored(intake: Intake) -> Outcome {
     if row != rows.len() {
         return Err(format!("{row} records became {} rows", rows.len()));
     }
-    replay::decode(bytes).map_err(|error| format!("a restore does not take its batch: {error}"))?;
+    replay::decode(bytes).map_err(|error| format!("restore cannot decode the batch: {error}"))?;
     Ok(true)
 }
 
-/// Labels as clients write them: what is read is printed and read the same.
+/// Fuzzes the label set parser. Parsed labels must round-trip through printing.
 fn label_text(pen: &mut Pen, note: &mut Note) -> Outcome {
     let mut text = format!("{{{}}}", pairs(pen, "=")).into_bytes();
     if !pen.one_in(4) {
@@ -374,7 +375,7 @@ fn label_text(pen: &mut Pen, note: &mut Note) -> Outcome {
     let pairs = match parse_labels(&text) {
         Ok(pairs) => pairs,
         Err(error) if error.at <= text.len() && text.is_char_boundary(error.at) => return Ok(false),
-        Err(error) => return Err(format!("the error points outside: {error}")),
+        Err(error) => return Err(format!("the error position is outside the text: {error}")),
     };
     let labels = millpond::label::Labels::new(pairs.iter().map(|(name, value)| (*name, value.as_ref())));
     let printed = labels.to_string();
@@ -384,6 +385,6 @@ fn label_text(pen: &mut Pen, note: &mut Note) -> Outcome {
         {
             Ok(true)
         }
-        other => Err(format!("they print as {printed:?}, which reads as {other:?}")),
+        other => Err(format!("the labels print as {printed:?}, which parses as {other:?}")),
     }
 }

@@ -1,13 +1,13 @@
-//! Texts of queries: drawn over the records of [`super::world`], as the naive evaluator is asked or with stages that no
-//! evaluator could follow, taken from the expressions that the parser is compared with, and damaged by words and by
-//! characters.
+//! Generates LogQL text for the records of [`super::world`]. Queries come from the reference evaluator's generator, from lists of edge
+//! cases that the reference evaluator does not support, or from the parser's grammar test corpus. They are then mutated by token or by
+//! byte.
 
 use super::Note;
 use super::pen::{INPUT_BYTES_MAX, Pen};
 use crate::draw::Dice;
 use crate::naive::draw;
 
-/// What the parser is compared with the published grammar by, one a line.
+/// The expressions that test the parser against the published grammar, one per line.
 const EXPRESSIONS: &str = include_str!("../../../tests/clients/logql/expressions.txt");
 
 const MATCHERS: &[&str] = &[
@@ -232,7 +232,7 @@ const NUMBERS: &[&str] = &[
     "00",
 ];
 
-/// What damage inserts: keywords, operators, quotes, escapes, units.
+/// Tokens that mutations insert: keywords, operators, quotes, escapes and units.
 const WORDS: &[&str] = &[
     "{",
     "}",
@@ -348,7 +348,7 @@ fn logs(pen: &mut Pen) -> String {
 fn range(pen: &mut Pen) -> String {
     let op = pen.pick(RANGES);
     let logs = logs(pen);
-    // Most of them need a number of each record.
+    // Most range aggregations need an `unwrap`.
     let unwrap = match op {
         "count_over_time" | "bytes_over_time" | "bytes_rate" => "",
         "rate" | "absent_over_time" if pen.one_in(2) => "",
@@ -388,7 +388,7 @@ fn metric(pen: &mut Pen, depth: usize) -> String {
     }
 }
 
-/// A query that is mostly one.
+/// Generates a query that is usually valid.
 pub(super) fn drawn(pen: &mut Pen) -> String {
     match pen.below(3) {
         0 => draw::query(&mut Dice::new(pen.draw(), "fuzz")).query.to_string(),
@@ -410,7 +410,7 @@ fn base(pen: &mut Pen, corpus: &[Vec<u8>]) -> String {
     }
 }
 
-/// Damages a text in units that the lexer sees.
+/// Mutates a query at token granularity.
 fn damage_words(pen: &mut Pen, text: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     let mut rest = text;
@@ -459,7 +459,7 @@ fn damage_bytes(pen: &mut Pen, text: &str, other: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// What opens, so many times, and what closes it.
+/// Generates a deeply nested query.
 fn nested(pen: &mut Pen) -> String {
     let most = if pen.one_in(4) { 3_000 } else { 140 };
     let times = 1 + pen.below(most);
@@ -484,21 +484,21 @@ fn nested(pen: &mut Pen) -> String {
     text
 }
 
-/// A text as a client might send it, and how it was made.
+/// Generates a query, usually mutated. Returns the kind of input and the text.
 pub(super) fn text(pen: &mut Pen, corpus: &[Vec<u8>]) -> (&'static str, String) {
     let base = base(pen, corpus);
     match pen.below(10) {
-        0 | 1 => ("drawn", base),
-        2..=5 => ("words changed", damage_words(pen, &base)),
+        0 | 1 => ("generated", base),
+        2..=5 => ("mutated tokens", damage_words(pen, &base)),
         6..=8 => {
             let other = drawn(pen);
-            ("bytes changed", damage_bytes(pen, &base, &other))
+            ("mutated bytes", damage_bytes(pen, &base, &other))
         }
         _ => ("nested", nested(pen)),
     }
 }
 
-/// The same, noted as the input.
+/// Like `text`, but also records the query as the current input.
 pub(super) fn noted(pen: &mut Pen, note: &mut Note, corpus: &[Vec<u8>]) -> String {
     let (kind, text) = text(pen, corpus);
     note.input(kind, text.as_bytes());

@@ -1,5 +1,7 @@
-//! Files and bodies as people have them: text, stack traces, tables, JSON, what container runtimes write, in several encodings, and damaged. They are read
-//! alike however they are cut into pieces. Every line of text is a record or refused, and a good object loses no field.
+//! Fuzzes the log reader with plain text, stack traces, tables, JSON and container runtime logs, in several character encodings.
+//!
+//! The result must not depend on chunk boundaries. Every line of text must become a record or be rejected, and a valid JSON object must not
+//! lose fields.
 
 use std::collections::BTreeMap;
 
@@ -151,7 +153,7 @@ fn wrappers(pen: &mut Pen) -> String {
     (0..=pen.below(2)).map(|_| wrapper(pen)).collect()
 }
 
-/// A text of lines, each with its time.
+/// Generates timestamped text lines.
 fn lines(pen: &mut Pen) -> String {
     let format = pen.pick(TIMES);
     let line = |pen: &mut Pen| {
@@ -161,7 +163,7 @@ fn lines(pen: &mut Pen) -> String {
     (0..pen.below(8)).map(|_| line(pen)).collect()
 }
 
-/// An object and the number of its members.
+/// Generates a JSON object, and returns it with its number of members.
 fn object(pen: &mut Pen) -> (String, usize) {
     let count = 1 + pen.below(6);
     let member = |pen: &mut Pen| {
@@ -200,14 +202,14 @@ fn encoded(pen: &mut Pen, text: &str) -> (&'static str, Vec<u8>) {
     match pen.below(8) {
         0 => ("utf-16", text.encode_utf16().flat_map(u16::to_le_bytes).collect()),
         1 => ("utf-16", [0xfe, 0xff].into_iter().chain(text.encode_utf16().flat_map(u16::to_be_bytes)).collect()),
-        2 => ("single bytes", text.chars().map(|letter| u8::try_from(letter).unwrap_or(b'?')).collect()),
+        2 => ("latin-1", text.chars().map(|letter| u8::try_from(letter).unwrap_or(b'?')).collect()),
         _ => ("", text.as_bytes().to_vec()),
     }
 }
 
 type Found = Vec<Result<Entry, Refused>>;
 
-/// Reads a file if there are options, and a request body otherwise.
+/// Reads the bytes as a file if `options` is set, otherwise as a request body. `cut` chooses each chunk size.
 fn read(manner: Manner, options: Option<&FileOptions>, bytes: &Bytes, mut cut: impl FnMut(usize) -> usize) -> Found {
     let mut reader = match options {
         Some(options) => Reader::of_file(manner, Moment::utc(NOW), options.clone()),
@@ -225,22 +227,22 @@ fn read(manner: Manner, options: Option<&FileOptions>, bytes: &Bytes, mut cut: i
     found
 }
 
-/// What holds of every answer.
+/// Checks the invariants that apply to every result.
 fn judge(manner: Manner, bytes: &[u8], found: &Found) -> Result<(), String> {
     let entries = || found.iter().flatten();
     if let Some(long) = entries().find(|entry| entry.record.text.len() > 3 * READ_BYTES_MAX + LINE_BYTES_MAX) {
-        return Err(format!("a text of {} bytes in line {}", long.record.text.len(), long.line));
+        return Err(format!("an oversized record of {} bytes at line {}", long.record.text.len(), long.line));
     }
     let is_text = manner == Manner::Text && std::str::from_utf8(bytes).is_ok() && !bytes.contains(&0);
     let joins = entries().any(|entry| entry.record.fields.iter().any(|(name, _)| name.as_str() == "stream"));
     let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count();
     if is_text && !joins && lines != found.len() && !bytes.starts_with(b"\xef\xbb\xbf") {
-        return Err(format!("{lines} lines are {} records", found.len()));
+        return Err(format!("{lines} lines became {} records", found.len()));
     }
     Ok(())
 }
 
-/// However lines are joined, each is in exactly one record. Only the header of a table may be missing.
+/// Checks that each line is in exactly one record, however lines are joined. Only a table header may be missing.
 fn keeps_lines(bytes: &[u8], found: &Found) -> Result<(), String> {
     let Some(text) = std::str::from_utf8(bytes).ok().filter(|text| !text.contains(['{', '\0', '\u{feff}'])) else {
         return Ok(());
@@ -266,23 +268,23 @@ fn keeps_lines(bytes: &[u8], found: &Found) -> Result<(), String> {
     if is_kept || text.contains(['\t', ',', ';', '|']) && text.contains(" std") {
         Ok(())
     } else {
-        Err(format!("lines are missing or doubled: {counts:?}"))
+        Err(format!("lines are missing or duplicated: {counts:?}"))
     }
 }
 
-/// A good object: each of its members is the time, the text, a label or a field, unless all of it is the text.
+/// Checks that each member of a valid object becomes the timestamp, the line, a label or a field, unless the whole object becomes the line.
 fn keeps_members(pen: &mut Pen, note: &mut Note) -> Result<(), String> {
     let (text, count) = object(pen);
-    note.input("a good object", text.as_bytes());
+    note.input("a valid object", text.as_bytes());
     let found = read(Manner::Json, None, &Bytes::from(text.clone()), |left| left);
-    let [Ok(entry)] = &found[..] else { return Err(format!("{text} is {found:?}")) };
+    let [Ok(entry)] = &found[..] else { return Err(format!("expected one record for {text}, got {found:?}")) };
     let kept =
         entry.record.fields.len() + entry.record.labels.len() + usize::from(entry.record.time.nanos().is_some()) + 1;
-    // The members of inner objects come on top.
+    // Nested objects can add more fields.
     if entry.record.text.as_str() == text.replace("NaN", "\"NaN\"") || kept >= count {
         Ok(())
     } else {
-        Err(format!("{text} is {entry:?}"))
+        Err(format!("{text} lost members: {entry:?}"))
     }
 }
 
@@ -319,7 +321,7 @@ pub(super) fn run(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome
             if is_first { left.min(SNIFFED_BYTES) } else { 1 + pen.below(most.min(left)) }
         });
         if whole != in_pieces {
-            return Err(format!("{manner:?}: whole {whole:?}, in pieces {in_pieces:?}"));
+            return Err(format!("{manner:?}: got {whole:?} in one chunk, but {in_pieces:?} in several"));
         }
         judge(manner, &bytes, &whole)?;
         taken |= whole.iter().any(Result::is_ok);

@@ -1,4 +1,4 @@
-//! Searches in many records at once, of a sealed block and of a batch: what they keep is what looking at each record keeps.
+//! Fuzzes the batch search operations of sealed blocks and unsealed batches, by comparing them with filtering each record.
 
 use std::fmt::Debug;
 
@@ -20,13 +20,13 @@ use super::lines::{self, Row};
 use super::pen::Pen;
 use super::{Note, Outcome};
 
-/// The labels of a stream, and fields of a record.
+/// A grouping key: stream labels and metadata fields.
 pub(super) type Class = (Labels, Vec<(String, String)>);
 
-/// Questions to the same records.
+/// Number of searches per generated data set.
 const QUESTIONS: usize = 4;
 
-/// The same records in both encodings, each in its order.
+/// The same records as a sealed block and as a batch, each with its rows in stored order.
 struct Stored {
     sealed: (Records, Vec<Row>),
     batch: (Records, Vec<Row>),
@@ -47,7 +47,7 @@ impl Stored {
         if sealed { &self.sealed } else { &self.batch }
     }
 
-    /// What the filter of the ids in its lines says of these.
+    /// Returns whether the id filter of the block or batch may contain these ids.
     fn may_hold(&self, ids: &Ids, sealed: bool) -> Result<bool, String> {
         let found = if sealed {
             ids.may_be_in(&Elsewhere(self.block.clone()), self.block.len())
@@ -58,7 +58,7 @@ impl Stored {
     }
 }
 
-/// All rows, a part of them, or a few.
+/// Selects all rows, about half of them, or a few.
 fn picked(pen: &mut Pen, rows: usize) -> Picked {
     let every = [1, 1, 2, 9][pen.below(4)];
     let mut picked = Picked::all(rows as u32);
@@ -66,7 +66,7 @@ fn picked(pen: &mut Pen, rows: usize) -> Picked {
     picked
 }
 
-/// An expression that the text matches, mostly: some of its letters stand for others, or repeat.
+/// Returns a regular expression that usually matches `text`, with some characters replaced by classes or repetitions.
 fn expression(pen: &mut Pen, text: &str) -> String {
     let mut out = pen.pick(&["", "", "", "", "\\b", "\\B", "(?i)", "^", "(x|y)?", ".*"]).to_owned();
     for letter in text.chars() {
@@ -99,14 +99,14 @@ fn filter(pen: &mut Pen, rows: &[Row]) -> LineFilter {
     LineFilter { op, alternatives: (0..alternatives).map(needle).collect() }
 }
 
-/// Holds the rows that were kept of some to those that `stays` says.
+/// Checks that a search kept exactly the input rows for which `stays` is true.
 fn hold(
     what: &dyn Debug,
     (asked, kept): (&Picked, Result<Picked, BlockError>),
     rows: &[Row],
     stays: impl Fn(&Row) -> bool,
 ) -> Outcome {
-    let kept = kept.map_err(|error| format!("{what:?} fails: {error}"))?;
+    let kept = kept.map_err(|error| format!("{what:?} failed: {error}"))?;
     let mut expected = asked.clone();
     expected.retain(|row| stays(&rows[row]));
     if kept == expected {
@@ -114,7 +114,7 @@ fn hold(
     }
     let differ = asked.iter().find(|row| kept.iter().any(|kept| kept == *row) != stays(&rows[*row]));
     let line = differ.map(|row| rows[row].2.line.as_str());
-    Err(format!("{what:?} keeps {} of {} rows rather than {}: {line:?}", kept.len(), asked.len(), expected.len()))
+    Err(format!("{what:?} kept {} of {} rows, expected {}: {line:?}", kept.len(), asked.len(), expected.len()))
 }
 
 fn by_text(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut Note) -> Outcome {
@@ -135,12 +135,12 @@ fn by_filters(pen: &mut Pen, stored: &Stored, sealed: bool, note: &mut Note) -> 
     let kept = filters.narrow(records, &mut kept).map(|()| kept);
     let found = hold(&stages, (&asked, kept), rows, |row| filters.matches(row.2.line.as_str().as_bytes()))?;
     if found && !stored.may_hold(&filters.ids(), sealed)? {
-        return Err(format!("{stages:?} keeps rows, and its ids are said to be missing"));
+        return Err(format!("{stages:?} matches rows, but the id filter reports that the ids are absent"));
     }
     Ok(found)
 }
 
-/// Gives every stream and every combination of some fields a class of its own, but leaves out rows where one of these has a value.
+/// Groups rows by stream and selected fields, and skips rows in which a selected field has the value `left_out`.
 pub(super) struct ByFields<'a> {
     pub(super) streams: &'a [Stream],
     pub(super) tells: &'a dyn Fn(&str) -> bool,
@@ -164,7 +164,7 @@ impl Sorter for ByFields<'_> {
     }
 }
 
-/// Conditions on fields see the stream and the fields that they ask for, of every row; counted they are as many.
+/// Checks that grouping sees the right stream and fields for every row, and that counting gives the same totals.
 fn by_fields(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut Note) -> Outcome {
     let names: &[&str] = [&[][..], &["trace"], &["level"], &["trace", "level"], &["n"], &["none"]][pen.below(6)];
     note.input("fields", names.join(" ").as_bytes());
@@ -181,13 +181,13 @@ fn by_fields(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut No
             expected.push((row, (stream.labels.clone(), fields)));
         }
     }
-    let fails = |error| format!("{names:?} fails: {error}");
+    let fails = |error| format!("{names:?} failed: {error}");
     let (mut by_row, mut told) = (sorter(), Vec::new());
     let mut each = |run: std::ops::Range<u32>, class: u32| told.extend(run.map(|row| (row as usize, class as usize)));
     records.sort(&asked, &mut by_row, &mut each).map_err(fails)?;
     let told: Vec<_> = told.into_iter().map(|(row, class)| (row, by_row.classes[class].clone())).collect();
     if told != expected {
-        return Err(format!("by {names:?} without {left_out:?} rows are {told:?} rather than {expected:?}"));
+        return Err(format!("grouping by {names:?} without {left_out:?} gave {told:?}, expected {expected:?}"));
     }
     let (mut by_class, mut counts) = (sorter(), Vec::new());
     records.count(&asked, &mut by_class, &mut |class, rows| counts.push((class as usize, rows))).map_err(fails)?;
@@ -198,7 +198,7 @@ fn by_fields(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut No
     expected.sort();
     if counted != expected {
         return Err(format!(
-            "by {names:?} without {left_out:?} rows are counted as {counted:?} rather than {expected:?}"
+            "counting by {names:?} without {left_out:?} gave {counted:?}, expected {expected:?}"
         ));
     }
     Ok(!told.is_empty())
@@ -207,21 +207,21 @@ fn by_fields(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut No
 fn by_reading(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut Note) -> Outcome {
     let asked = picked(pen, rows.len());
     note.input("rows", format!("{:?}", asked.runs()).as_bytes());
-    let read = records.read(&asked, Projection::ALL).map_err(|error| format!("{asked:?} fails: {error}"))?;
+    let read = records.read(&asked, Projection::ALL).map_err(|error| format!("reading {asked:?} failed: {error}"))?;
     for (at, row) in asked.iter().enumerate() {
         let (stream, offset, record) = &rows[row];
         let fields = record.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let same = (read.stream(at), read.offset(at), read.timestamp(at), read.line(at))
             == (&stream.labels, *offset, record.timestamp, record.line.as_str());
         if !same || !read.metadata(at).eq(fields) {
-            return Err(format!("{record:?} is read as {:?}", read.line(at)));
+            return Err(format!("{record:?} was read as {:?}", read.line(at)));
         }
     }
     Ok(read.len() == asked.len() && !read.is_empty())
 }
 
 pub(super) fn run(pen: &mut Pen, note: &mut Note) -> Outcome {
-    let stored = Stored::new(pen).map_err(|error| format!("what was written is not read: {error}"))?;
+    let stored = Stored::new(pen).map_err(|error| format!("the encoded records cannot be decoded: {error}"))?;
     let (kind, mut found) = (pen.below(8), false);
     for _ in 0..QUESTIONS {
         let sealed = !pen.one_in(4);

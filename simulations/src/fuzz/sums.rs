@@ -1,5 +1,5 @@
-//! Makes checksums right again in bytes that were damaged, so that what is behind them is read. The formats are those
-//! that `storage`, `block`, `shard` and `backup` describe; whatever does not look like them is left alone.
+//! Recomputes the checksums of mutated data, so that the decoders behind the checksum checks are reached. The formats are documented in
+//! `storage`, `block`, `shard` and `backup`. Data that does not match its format is left unchanged.
 
 use millpond::entry::SegmentMeta;
 use millpond::limits::BLOCK_FRAME_RAW_BYTES_MAX;
@@ -21,7 +21,7 @@ fn put(bytes: &mut [u8], at: usize, what: &[u8]) {
     }
 }
 
-/// A file of the log: its header, and its records as far as they follow on each other.
+/// Fixes the checksums of a WAL file: its header, and its records up to the first invalid one.
 pub(super) fn log(bytes: &mut [u8]) {
     const RECORDS_AT: usize = 512;
     const RECORD: usize = 48;
@@ -34,7 +34,7 @@ pub(super) fn log(bytes: &mut [u8]) {
     let mut at = RECORDS_AT;
     while let Some(length) = u32_at(bytes, at + 4) {
         let end = at + RECORD + length;
-        // Behind the last record lie zeros, or what an earlier use of the file left.
+        // The last record is followed by zeros, or by stale data in a recycled file.
         if end > bytes.len() || bytes[at + 8..at + 16] != bytes[16..24] {
             return;
         }
@@ -47,13 +47,13 @@ pub(super) fn log(bytes: &mut [u8]) {
 const BLOCK_HEAD: usize = 64;
 const BLOCK_ENTRY: usize = 16;
 
-/// Where the directory of a block ends.
+/// Returns the end offset of a block's frame directory.
 fn directory_end(bytes: &[u8]) -> Option<usize> {
     let frames = usize::from(u16::from_le_bytes(*bytes.get(6..)?.first_chunk()?));
     Some(BLOCK_HEAD + frames * BLOCK_ENTRY).filter(|end| *end <= bytes.len())
 }
 
-/// A block: every frame, then its header.
+/// Fixes the checksums of a block: every frame, then the header.
 pub(super) fn block(bytes: &mut [u8]) {
     let Some(end) = directory_end(bytes) else { return };
     let mut data = end;
@@ -68,10 +68,10 @@ pub(super) fn block(bytes: &mut [u8]) {
     put(bytes, 60, &sum.to_le_bytes());
 }
 
-/// The number of a column of a block, and its bytes.
+/// A block column's id and bytes.
 pub(super) type Column = (u8, Vec<u8>);
 
-/// The columns of a block, inflated; of what does not look like one those that can be read.
+/// Returns the decompressed columns of a block, up to the first that cannot be read.
 pub(super) fn columns(bytes: &[u8]) -> Vec<Column> {
     let Some(end) = directory_end(bytes) else { return Vec::new() };
     let (mut at, mut columns) = (end, Vec::<Column>::new());
@@ -92,7 +92,7 @@ pub(super) fn columns(bytes: &[u8]) -> Vec<Column> {
     columns
 }
 
-/// A block with the header of another and these columns, as they are, under right sums.
+/// Builds a block with valid checksums from an existing header and uncompressed columns.
 pub(super) fn with_columns(header: &[u8], columns: &[Column]) -> Vec<u8> {
     let frames: Vec<(u8, &[u8])> = columns
         .iter()
@@ -106,13 +106,13 @@ pub(super) fn with_columns(header: &[u8], columns: &[Column]) -> Vec<u8> {
         block.extend([len, len, [0; 4]].concat());
     }
     frames.iter().for_each(|(_, piece)| block.extend_from_slice(piece));
-    let whole = u32::try_from(block.len()).expect("damage keeps it short").to_le_bytes();
+    let whole = u32::try_from(block.len()).expect("a mutated block is smaller than 4 GiB").to_le_bytes();
     put(&mut block, 56, &whole);
     self::block(&mut block);
     block
 }
 
-/// Damages one of a block's columns, which are then stored as they are, under right sums.
+/// Mutates one column of a block, and rebuilds the block uncompressed with valid checksums.
 pub(super) fn rewrite_column(pen: &mut Pen, bytes: &mut Vec<u8>) {
     let mut columns = columns(bytes);
     if !columns.is_empty() {
@@ -125,14 +125,14 @@ pub(super) fn rewrite_column(pen: &mut Pen, bytes: &mut Vec<u8>) {
 const SEGMENT_HEAD: usize = 16;
 const SEGMENT_FOOT: usize = 56;
 
-/// The index of a segment, as its foot says.
+/// Returns the byte range of a segment's index, according to its footer.
 fn index(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     let foot = bytes.len().checked_sub(SEGMENT_FOOT)?;
     let (at, len) = (u64_at(bytes, foot)?, u64_at(bytes, foot + 8)?);
     Some(at..at.checked_add(len)?).filter(|range| range.start >= SEGMENT_HEAD && range.end <= foot)
 }
 
-/// Damages the index of a segment in place.
+/// Mutates the index of a segment in place.
 pub(super) fn damage_index(pen: &mut Pen, bytes: &mut [u8]) {
     let Some(range) = index(bytes).filter(|range| !range.is_empty()) else { return };
     for _ in 0..1 + pen.below(3) {
@@ -143,7 +143,7 @@ pub(super) fn damage_index(pen: &mut Pen, bytes: &mut [u8]) {
     }
 }
 
-/// A segment and what its manifest says of it.
+/// Fixes the checksums of a segment, and updates `meta` to match.
 pub(super) fn segment(bytes: &mut [u8], meta: &mut SegmentMeta) {
     if bytes.len() < SEGMENT_HEAD + SEGMENT_FOOT {
         return;
@@ -163,7 +163,7 @@ pub(super) fn segment(bytes: &mut [u8], meta: &mut SegmentMeta) {
     (meta.bytes, meta.hash) = (bytes.len() as u64, xxh3_128(bytes));
 }
 
-/// The sum of the first block, which is the only one of a small segment.
+/// Fixes the checksum of the first block, which is the only one in a small segment.
 fn mend_blocks(bytes: &mut [u8], index: std::ops::Range<usize>) {
     let Some(blocks) = streams_end(bytes, index.start).filter(|at| at + 28 <= index.end) else { return };
     let (Some(at), Some(len)) = (u64_at(bytes, blocks + 4), u32_at(bytes, blocks + 12)) else { return };
@@ -173,7 +173,7 @@ fn mend_blocks(bytes: &mut [u8], index: std::ops::Range<usize>) {
     }
 }
 
-/// Where the streams of an index end.
+/// Returns the end offset of the stream table in a segment index.
 fn streams_end(bytes: &[u8], start: usize) -> Option<usize> {
     let streams = u32_at(bytes, start)?;
     let mut at = start + 4;
@@ -192,7 +192,7 @@ fn streams_end(bytes: &[u8], start: usize) -> Option<usize> {
     Some(at)
 }
 
-/// The payload of a shard's entry.
+/// Fixes the checksum of an encoded shard command.
 pub(super) fn command(bytes: &mut [u8]) {
     if bytes.len() >= 16 {
         let sum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..4]), &bytes[16..]);
@@ -200,7 +200,7 @@ pub(super) fn command(bytes: &mut [u8]) {
     }
 }
 
-/// The first line of a backup's manifest.
+/// Rewrites the first line of a backup manifest, which holds its length and checksum.
 pub(super) fn manifest(bytes: &mut Vec<u8>) {
     let Some(line) = bytes.iter().position(|byte| *byte == b'\n') else { return };
     let body = bytes[line + 1..].strip_suffix(b"\n").unwrap_or(&bytes[line + 1..]);

@@ -1,5 +1,5 @@
-//! Records as hostile as intake lets them be, in shards of heads and sealed segments. The same records are stored twice:
-//! sealed here and there, and sealed nowhere.
+//! Generates the data sets that fuzzed queries run on: the most unusual records that ingest accepts. Each data set is stored twice, once
+//! partly sealed and once unsealed.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use super::pen::Pen;
 use crate::draw::{Dice, stream};
 use crate::naive::draw::data;
 
-/// Inputs that ask the same records.
+/// Number of consecutive inputs that share a data set.
 pub(super) const INPUTS_PER_WORLD: u64 = 32;
 pub(super) const TENANT: &str = "t";
 pub(super) const SECOND: i64 = 1_000_000_000;
-/// When most records are from.
+/// The start of the time range that contains most records.
 pub(super) const START: i64 = 1_700_000_000 * SECOND;
-/// How long they go on, mostly.
+/// The length of that time range.
 pub(super) const LENGTH: i64 = 600 * SECOND;
 
 const NUMBERS: &[&str] = &[
@@ -91,15 +91,15 @@ const WORDS: &[&str] = &[
     "error: no route to 10.1.2.3",
 ];
 
-/// Both ways in which the records are stored.
+/// One set of records, stored in two ways.
 pub(super) struct World {
-    /// Heads and segments.
+    /// Shards with heads and sealed segments.
     pub(super) sealed: Vec<View>,
-    /// Heads alone.
+    /// Shards with only heads.
     pub(super) open: Vec<View>,
 }
 
-/// The world that was asked last.
+/// The most recently used data set.
 pub(super) struct Worlds {
     number: u64,
     world: World,
@@ -111,13 +111,13 @@ impl std::fmt::Debug for Worlds {
     }
 }
 
-/// The world of an input, which is made for the first that asks it.
+/// Returns the data set for an input, generating it if it is not cached.
 pub(super) fn of(worlds: &mut Option<Worlds>, input: u64) -> &World {
     let number = input / INPUTS_PER_WORLD;
     if worlds.as_ref().is_none_or(|worlds| worlds.number != number) {
         *worlds = Some(Worlds { number, world: World::new(&mut Pen::new(stream(number, "world"))) });
     }
-    &worlds.as_ref().expect("made above").world
+    &worlds.as_ref().expect("the cache was filled above").world
 }
 
 struct Batch {
@@ -139,7 +139,7 @@ impl World {
     }
 }
 
-/// The records that the naive evaluator is asked for, some of them damaged.
+/// Returns the records of the reference evaluator's generator, with some lines mutated.
 fn usual(pen: &mut Pen) -> Vec<Batch> {
     let mut batches = Vec::new();
     for drawn in data::batches(&mut Dice::new(pen.draw(), "fuzz")) {
@@ -162,7 +162,7 @@ fn batches(pen: &mut Pen) -> Vec<Batch> {
         return usual(pen);
     }
     let count = 4 + pen.below(20);
-    // A line of the greatest length is dear: few worlds have one.
+    // Maximum-length lines are slow, so few data sets have one.
     let mut long = pen.one_in(12);
     (0..count)
         .map(|at| {
@@ -173,7 +173,7 @@ fn batches(pen: &mut Pen) -> Vec<Batch> {
         .collect()
 }
 
-/// A few records of any time.
+/// Generates a few records with random timestamps.
 pub(super) fn records(pen: &mut Pen) -> Vec<StreamRecords> {
     (0..8).map(|at| record(pen, at * LENGTH / 8, &mut false)).collect()
 }
@@ -293,7 +293,7 @@ fn plain(pen: &mut Pen) -> String {
     )
 }
 
-/// What no program would log.
+/// Generates a pathological line.
 fn odd(pen: &mut Pen) -> String {
     let most = if pen.one_in(6) { 4_000 } else { 60 };
     let times = 1 + pen.below(most);
@@ -330,7 +330,7 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
         if seals && batch.seal {
             index += 1;
             let Ok(Applied::Seal(job)) = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0))) else {
-                panic!("a seal was no seal")
+                panic!("a seal command did not produce a seal job")
             };
             segments.push(Arc::new(sealed(disk, &job)));
             shard.sealed(job.position().index);
@@ -339,15 +339,15 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
     View { shard: id, first: shard.first_offset(), end: shard.next_offset(), head: shard.view(), segments }
 }
 
-/// The segment of a seal of some records.
+/// Runs a seal job and opens the resulting segment.
 pub(super) fn sealed(disk: &LossyDisk, job: &SealJob) -> Segment {
-    let (from, _) = job.offsets().expect("the head holds a batch");
+    let (from, _) = job.offsets().expect("the head contains a batch");
     let mut writer = SegmentWriter::create(disk, job.shard(), from).expect("the disk is in memory");
     let proof = job.encode(|block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("the disk is in memory");
         Ok::<_, ShardError>(())
     });
-    let digest = proof.expect("the batches are whole").expect("the head holds a batch").digest;
+    let digest = proof.expect("the batches are valid").expect("the head contains a batch").digest;
     let meta = writer.finish(digest).expect("the disk is in memory");
-    Segment::open(disk, job.shard(), &meta).expect("it was written just now")
+    Segment::open(disk, job.shard(), &meta).expect("the segment was just written")
 }

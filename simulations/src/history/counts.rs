@@ -1,4 +1,4 @@
-//! Counts of a producer's records over all shards, against when each record can have come in.
+//! Checks counts of a producer's records against the possible linearization points of those records.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use super::judge::Places;
 use super::line::Window;
 use super::{Event, History};
 
-/// When records of one producer can have come in, and when they must have, each in order.
+/// For one producer, the sorted events after which its records may be present, and by which they must be.
 #[derive(Debug, Default)]
 struct Presence {
     possible: Vec<Event>,
     certain: Vec<Event>,
 }
 
-/// Checks each count against the records, and against the counts before it.
+/// Checks each count against the records and against earlier counts.
 pub(super) fn check(
     history: &History,
     windows: &BTreeMap<ShardId, Vec<Window>>,
@@ -33,8 +33,8 @@ pub(super) fn check(
         if !(least..=most).contains(count) {
             findings.add(Rule::Count, || {
                 format!(
-                    "the count of producer {producer}, from {began} to {returned}, was {count}, but at least {least} of \
-                     its records were there before it began and at most {most} before it was answered"
+                    "the count of producer {producer}, from {began} to {returned}, returned {count}, expected at least {least} and \
+                     at most {most}"
                 )
             });
         }
@@ -42,8 +42,8 @@ pub(super) fn check(
     check_rise(history, findings);
 }
 
-/// A record has the window that its client knows where its shard gives none: the shard's order contradicts itself, or a
-/// stored record is lost. Both are reported elsewhere.
+/// Computes the bounds for each producer. Falls back to the client's send and acknowledgement events if a shard's order is contradictory or
+/// an acknowledged record is lost. Both cases are reported elsewhere.
 fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, places: &Places) -> BTreeMap<u64, Presence> {
     let mut producers: BTreeMap<u64, Presence> = BTreeMap::new();
     for (sent_at, call) in &history.appends {
@@ -66,7 +66,7 @@ fn presences(history: &History, windows: &BTreeMap<ShardId, Vec<Window>>, places
     producers
 }
 
-/// Shards only grow, so that of two counts one after the other the later is not the smaller.
+/// Checks that successive counts never decrease, since records are never removed.
 fn check_rise(history: &History, findings: &mut Findings) {
     let answered = history.counts.values().filter_map(|call| {
         let (at, count) = call.answer.as_ref()?;
@@ -85,8 +85,8 @@ fn check_rise(history: &History, findings: &mut Findings) {
         if let Some((most, at)) = highest.get(&producer).filter(|(most, _)| most > count) {
             findings.add(Rule::Count, || {
                 format!(
-                    "the count of producer {producer}, from {began} to {returned}, was {count}, after one was {most} at \
-                     {at}"
+                    "the count of producer {producer}, from {began} to {returned}, returned {count}, but an earlier count returned \
+                     {most} at {at}"
                 )
             });
         }

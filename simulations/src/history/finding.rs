@@ -1,12 +1,12 @@
-//! Violations as sentences, bounded for each rule: one fault early in a run may spoil everything after it.
+//! Collects violation messages, with a limit per rule, because one early bug can cause violations for the rest of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Sentences told of one rule. Enough to see a pattern, few enough to be read.
+/// Maximum number of messages per rule.
 pub(super) const TOLD_PER_RULE_MAX: usize = 10;
 
-/// The rules, as the table at the head of `history.rs` explains them.
+/// The rules, as described in the module documentation of `history.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rule {
     Replicas,

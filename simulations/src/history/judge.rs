@@ -1,4 +1,4 @@
-//! A history against every rule. What the rules say is at the head of `history.rs`.
+//! Checks a history against the rules described in the module documentation of `history.rs`.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub(super) fn judge(history: &History) -> Vec<String> {
     judge.findings.into_sentences()
 }
 
-/// Where each id is held; the first place of one that is held twice.
+/// The shard and position of each stored id. For a duplicate, this is the first occurrence.
 pub(super) type Places = BTreeMap<u64, (ShardId, usize)>;
 
 struct Judge<'a> {
@@ -50,7 +50,7 @@ impl<'a> Judge<'a> {
                     let (id, (there, offset)) = (held.id, first);
                     findings.add(Rule::Stored, || {
                         format!(
-                            "id {id} is held twice, in {there} at offset {offset} and in {shard} at offset {position}"
+                            "id {id} is stored twice, in {there} at offset {offset} and in {shard} at offset {position}"
                         )
                     });
                 }
@@ -59,7 +59,7 @@ impl<'a> Judge<'a> {
         Self { history, lines, places, findings }
     }
 
-    /// Each record sent against where it is held, and what is held against what was sent.
+    /// Checks every sent record against the stored content, and every stored record against what was sent.
     fn check_presence(&mut self) {
         for (sent_at, call) in &self.history.appends {
             for record in &call.asked.records {
@@ -68,7 +68,7 @@ impl<'a> Judge<'a> {
         }
         for (id, (shard, position)) in &self.places {
             if id & OUTSIDE == 0 && !self.history.sent.contains(id) {
-                let told = || format!("{shard} holds id {id} at offset {position}, which nobody sent");
+                let told = || format!("{shard} has id {id} at offset {position}, which was never sent");
                 self.findings.add(Rule::Stored, told);
             }
         }
@@ -80,8 +80,7 @@ impl<'a> Judge<'a> {
             if let Some(at) = call.stored() {
                 self.findings.add(Rule::Stored, || {
                     format!(
-                        "id {id} is held nowhere, though the request that producer {producer} sent at {sent_at} was \
-                         answered as stored at {at}"
+                        "id {id} is lost, although the request that producer {producer} sent at {sent_at} was acknowledged at {at}"
                     )
                 });
             }
@@ -90,23 +89,23 @@ impl<'a> Judge<'a> {
         if let Some(at) = call.refused() {
             self.findings.add(Rule::Stored, || {
                 format!(
-                    "{shard} holds id {id} at offset {position}, though the request that producer {producer} sent at \
-                     {sent_at} was refused at {at}"
+                    "{shard} has id {id} at offset {position}, although the request that producer {producer} sent at {sent_at} was \
+                     rejected at {at}"
                 )
             });
         }
         if let Some(named) = record.shard.filter(|named| *named != shard) {
-            let told = || format!("id {id}, sent at {sent_at} for {named}, is held in {shard} at offset {position}");
+            let told = || format!("id {id}, sent at {sent_at} for {named}, is stored in {shard} at offset {position}");
             self.findings.add(Rule::Stored, told);
         }
-        let line = self.lines.get_mut(&shard).expect("places are of shards that have a line");
+        let line = self.lines.get_mut(&shard).expect("every stored record is in a shard with a timeline");
         let held = line.records[position].digest;
         if held != record.digest {
             let sent = record.digest;
             self.findings.add(Rule::Stored, || {
                 format!(
-                    "id {id} at offset {position} of {shard} has bytes of digest {held:#x}, but producer {producer} \
-                     sent {sent:#x} at {sent_at}"
+                    "id {id} at offset {position} of {shard} has digest {held:#x}, but producer {producer} sent {sent:#x} at \
+                     {sent_at}"
                 )
             });
         }
@@ -116,7 +115,7 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The order within a request, for each stream and shard.
+    /// Checks the record order within each request, per stream and shard.
     fn check_order(&mut self) {
         for (sent_at, call) in &self.history.appends {
             let mut lasts: BTreeMap<(u64, ShardId), (u64, usize)> = BTreeMap::new();
@@ -127,8 +126,8 @@ impl<'a> Judge<'a> {
                     let (id, stream, producer) = (record.id, record.stream, call.asked.producer);
                     self.findings.add(Rule::Order, || {
                         format!(
-                            "producer {producer} sent id {before} before id {id} in stream {stream} of its request of \
-                             {sent_at}, but {shard} holds them at offsets {behind} and {position}"
+                            "producer {producer} sent id {before} before id {id} in stream {stream} of its request at {sent_at}, \
+                             but {shard} stores them at offsets {behind} and {position}"
                         )
                     });
                 }
@@ -143,12 +142,12 @@ impl<'a> Judge<'a> {
             let told = format!("the read of {shard} on node {node} from offset {from}, from {began} to {returned},");
             let (held, end) = (line.records.len(), position(view.end));
             if end > held {
-                let told = || format!("{told} saw it end at offset {end}, but in the end it ends at offset {held}");
+                let told = || format!("{told} reported end offset {end}, but the final end offset is {held}");
                 self.findings.add(Rule::Read, told);
             }
             if !view.ids.is_empty() && position(from).saturating_add(view.ids.len()) > end {
                 let shown = view.ids.len();
-                let told = || format!("{told} showed {shown} records, which is beyond its own end at offset {end}");
+                let told = || format!("{told} returned {shown} records, which exceeds its reported end offset {end}");
                 self.findings.add(Rule::Read, told);
             }
             if let Some(difference) = difference(line.records, from, &view.ids) {
@@ -195,19 +194,19 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// One record that a search or a query showed or did not.
+    /// Checks one record that a search or query returned or omitted.
     fn check_found(&mut self, rule: Rule, id: u64, found: bool, call: (Event, Event), stored: &BTreeMap<u64, Event>) {
         let (began, returned) = call;
         let told = |what: &str| format!("the {rule} for id {id}, from {began} to {returned}, {what}");
         let Some((shard, position)) = self.places.get(&id) else {
             if found {
-                self.findings.add(rule, || told("found it, but no shard holds it in the end"));
+                self.findings.add(rule, || told("found it, but it is not in the final content of any shard"));
             } else if let Some(at) = stored.get(&id).filter(|at| **at < began) {
-                self.findings.add(rule, || told(&format!("did not find it, though it was answered as stored at {at}")));
+                self.findings.add(rule, || told(&format!("did not find it, although it was acknowledged at {at}")));
             }
             return;
         };
-        let line = self.lines.get_mut(shard).expect("places are of shards that have a line");
+        let line = self.lines.get_mut(shard).expect("every stored record is in a shard with a timeline");
         if found {
             line.was_there_by(*position, returned, By::Found { began });
         } else {
@@ -229,19 +228,19 @@ impl<'a> Judge<'a> {
             let expected = self.next_wanted(tail, shard, passed);
             if offset != expected {
                 let how = match offset {
-                    _ if offset > expected => "left out",
-                    _ if offset < passed => "went back from",
-                    _ => "wanted next",
+                    _ if offset > expected => "skipped",
+                    _ if offset < passed => "moved backwards instead of returning",
+                    _ => "returned a non-matching record before",
                 };
                 self.findings.add(Rule::Tail, || {
                     format!(
-                        "the tail of {opened} {how} offset {expected} of {shard}: at {at} it showed offset {offset}"
+                        "the tail opened at {opened} {how} offset {expected} of {shard}: at {at} it returned offset {offset}"
                     )
                 });
             }
             let Some(line) = self.lines.get_mut(&shard) else { continue };
             if let Some(difference) = difference(line.records, offset, &[id]) {
-                self.findings.add(Rule::Tail, || format!("the tail of {opened}, in {shard} at {at}, {difference}"));
+                self.findings.add(Rule::Tail, || format!("the tail opened at {opened}, in {shard} at {at}, {difference}"));
             } else {
                 line.was_there_by(position(offset), at, By::Tailed { opened });
             }
@@ -252,15 +251,15 @@ impl<'a> Judge<'a> {
             if reached != *cursor {
                 self.findings.add(Rule::Tail, || {
                     format!(
-                        "the tail of {opened} was closed at {at} with offset {cursor} of {shard} next, but it had shown \
-                         the shard up to offset {reached}"
+                        "the tail opened at {opened} was closed at {at} with cursor {cursor} in {shard}, but had returned records \
+                         up to offset {reached}"
                     )
                 });
             }
         }
     }
 
-    /// The offset of the next record that a tail is to show, from one on.
+    /// Returns the offset of the next record that a tail must return, at or after `from`.
     fn next_wanted(&self, tail: &Tail, shard: ShardId, from: Offset) -> Offset {
         let Some(line) = self.lines.get(&shard) else { return from };
         let is_wanted = |id: u64| tail.wanted.as_ref().map_or(id & OUTSIDE == 0, |wanted| wanted.contains(&id));
@@ -270,25 +269,25 @@ impl<'a> Judge<'a> {
     }
 }
 
-/// When each record was answered as stored.
+/// Returns the acknowledgement event of each acknowledged record.
 fn stored(history: &History) -> BTreeMap<u64, Event> {
     let calls = history.appends.values().filter_map(|call| Some((call, call.stored()?)));
     calls.flat_map(|(call, at)| call.asked.records.iter().map(move |record| (record.id, at))).collect()
 }
 
-/// The first of the ids shown from an offset on that the shard does not hold there.
+/// Describes the first returned id that differs from the shard's content at its offset.
 fn difference(records: &[Held], from: Offset, ids: &[u64]) -> Option<String> {
     let from = position(from);
     let held = |at: usize| from.checked_add(at).and_then(|at| records.get(at)).map(|held| held.id);
     let (at, id) = ids.iter().enumerate().find(|(at, id)| held(*at) != Some(**id))?;
     let offset = from.saturating_add(at);
     Some(match held(at) {
-        Some(other) => format!("showed id {id} at offset {offset}, where the shard holds id {other}"),
-        None => format!("showed id {id} at offset {offset}, where the shard holds nothing in the end"),
+        Some(other) => format!("returned id {id} at offset {offset}, but the shard has id {other}"),
+        None => format!("returned id {id} at offset {offset}, which is beyond the final end of the shard"),
     })
 }
 
-/// An offset as a place in a list; one past every list where it is too large for that.
+/// Converts an offset to an index, saturating at `usize::MAX`.
 fn position(offset: Offset) -> usize {
     usize::try_from(offset.0).unwrap_or(usize::MAX)
 }

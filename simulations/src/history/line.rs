@@ -1,49 +1,50 @@
-//! The points in time at which the records of one shard can have come in.
+//! Checks that the records of one shard have consistent linearization points.
 //!
-//! Each offset has one point, and points rise with offsets, since the order of the content is the order of events.
-//! Whatever a call saw is a bound of such a point: what a read did not hold came in after the read began, and what it
-//! held was there before the read returned. Points exist exactly if no offset has a lower bound at or above the upper
-//! bound of the same or of a later offset: then each point can lie just above the highest lower bound up to its offset.
+//! Each offset has one point, and the points increase with the offsets. Every observation bounds a point: a record missing from a read was
+//! appended after the read started, and a record included in it was present before the read returned.
+//!
+//! Valid points exist if and only if no offset has a lower bound at or above the upper bound of the same or a later offset. Each point can
+//! then be placed just above the highest lower bound up to its offset.
 
 use millpond::id::{NodeId, ShardId};
 
 use super::finding::{Findings, Rule};
 use super::{Event, Held};
 
-/// Why a record came in only after an event.
+/// The reason for a lower bound: why a record was appended after an event.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum After {
-    /// It was sent then.
+    /// The record was sent at that event.
     Sent { producer: u64 },
-    /// A read that began then did not hold it: its view ended at this offset.
+    /// A read that started at that event ended at offset `end`, before the record.
     Unread { node: NodeId, end: usize },
-    /// A search for it that began then did not find it.
+    /// A search that started at that event did not find the record.
     Unfound,
 }
 
-/// Why a record was there by an event.
+/// The reason for an upper bound: why a record was present by an event.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum By {
-    /// Its request was answered "stored".
+    /// The record's request was acknowledged.
     Stored { producer: u64, sent: Event },
-    /// A read returned whose view ended behind it.
+    /// A read reported an end offset after the record.
     Read { node: NodeId, began: Event },
-    /// A search for it found it.
+    /// A search found the record.
     Found { began: Event },
-    /// A replica showed it.
+    /// A local read returned the record.
     Local { node: NodeId },
-    /// A tail showed it.
+    /// A tail returned the record.
     Tailed { opened: Event },
 }
 
-/// Between which events a record came in.
+/// The range of events that contains a record's linearization point.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) after: Event,
     pub(super) by: Option<Event>,
 }
 
-/// One shard.
+/// The records of one shard, with the bounds on their linearization points.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
     shard: ShardId,
@@ -57,7 +58,7 @@ impl<'a> Line<'a> {
         Self { shard, records, after: vec![None; records.len()], by: vec![None; records.len()] }
     }
 
-    /// The record at `position` came in after `event`; nothing is said where there is none.
+    /// Adds a lower bound for the record at `position`. Does nothing if there is no such record.
     pub(super) fn came_after(&mut self, position: usize, event: Event, why: After) {
         if let Some(bound) = self.after.get_mut(position)
             && bound.is_none_or(|(highest, _)| highest < event)
@@ -66,7 +67,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// The record at `position` was there by `event`; nothing is said where there is none.
+    /// Adds an upper bound for the record at `position`. Does nothing if there is no such record.
     pub(super) fn was_there_by(&mut self, position: usize, event: Event, why: By) {
         if let Some(bound) = self.by.get_mut(position)
             && bound.is_none_or(|(lowest, _)| lowest > event)
@@ -75,8 +76,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Reports each lower bound that contradicts an upper one, with the first that it contradicts. Without any, gives
-    /// the window of each record.
+    /// Reports each lower bound that contradicts an upper bound, once. Returns the window of each record if there is no contradiction.
     pub(super) fn check(&self, findings: &mut Findings) -> Option<Vec<Window>> {
         let mut windows = Vec::with_capacity(self.records.len());
         let mut highest: Option<(usize, Event, After)> = None;
@@ -106,22 +106,22 @@ impl<'a> Line<'a> {
         let (at, after, why_after) = lower;
         let (behind, by, why_by) = upper;
         let late = match why_after {
-            After::Sent { producer } => format!("producer {producer} sent it only then"),
-            After::Unread { node, end } => format!("a read of node {node} that began then saw it end at offset {end}"),
+            After::Sent { producer } => format!("producer {producer} sent it then"),
+            After::Unread { node, end } => format!("a read on node {node} that began then reported end offset {end}"),
             After::Unfound => "a search that began then did not find it".to_owned(),
         };
         let early = match why_by {
-            By::Stored { producer, sent } => format!("the request that producer {producer} sent at {sent} was stored"),
-            By::Read { node, began } => format!("a read of node {node} that began at {began} held it"),
+            By::Stored { producer, sent } => format!("the request that producer {producer} sent at {sent} was acknowledged"),
+            By::Read { node, began } => format!("a read on node {node} that began at {began} included it"),
             By::Found { began } => format!("a search that began at {began} found it"),
-            By::Local { node } => format!("node {node} showed it from its own replica"),
-            By::Tailed { opened } => format!("the tail of {opened} showed it"),
+            By::Local { node } => format!("node {node} returned it from its local replica"),
+            By::Tailed { opened } => format!("the tail opened at {opened} returned it"),
         };
         let (shard, id) = (self.shard, self.records[at].id);
         let there = match at == behind {
-            true => "it was there".to_owned(),
-            false => format!("id {} at offset {behind}, behind it, was there", self.records[behind].id),
+            true => "it was already present".to_owned(),
+            false => format!("the later id {} at offset {behind} was already present", self.records[behind].id),
         };
-        format!("in {shard} id {id} at offset {at} came in after {after} ({late}), but {there} by {by} ({early})")
+        format!("in {shard} id {id} at offset {at} was appended after {after} ({late}), but {there} by {by} ({early})")
     }
 }

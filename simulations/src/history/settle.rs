@@ -1,4 +1,4 @@
-//! What a shard holds in the end: the replicas compared with each other, and the one by which all else is judged.
+//! Compares the final content of each shard's replicas, and picks the reference content for the other checks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,8 +8,7 @@ use millpond::id::{NodeId, ShardId};
 use super::finding::{Findings, Rule};
 use super::{Held, History};
 
-/// Compares the replicas of each shard, and gives the content by which everything else is judged: the longest that is
-/// contiguous.
+/// Compares the replicas of each shard, and returns the content of the longest one without gaps.
 pub(super) fn settle<'a>(history: &'a History, findings: &mut Findings) -> BTreeMap<ShardId, &'a [Held]> {
     let mut settled = BTreeMap::new();
     for (shard, replicas) in &history.contents {
@@ -33,7 +32,7 @@ pub(super) fn settle<'a>(history: &'a History, findings: &mut Findings) -> BTree
     let local = history.local_reads.iter().map(|read| read.asked.shard);
     let known: BTreeSet<ShardId> = named.chain(read).chain(shown).chain(local).collect();
     for shard in known.iter().filter(|shard| !settled.contains_key(shard)) {
-        findings.add(Rule::Replicas, || format!("no replica says what {shard} holds in the end"));
+        findings.add(Rule::Replicas, || format!("no replica reported the final content of {shard}"));
     }
     settled
 }
@@ -44,23 +43,23 @@ fn check_contiguous(node: NodeId, shard: ShardId, records: &[Held], findings: &m
     };
     let (offset, id) = (held.offset, held.id);
     findings.add(Rule::Replicas, || {
-        format!("node {node} holds id {id} at offset {offset} of {shard}, where offset {expected} comes next")
+        format!("node {node} has id {id} at offset {offset} of {shard}, expected offset {expected}")
     });
     false
 }
 
-/// Reports the first difference of two replicas, of which the second is not the longer unless it has a gap.
+/// Reports the first difference between the reference replica and another one.
 fn compare(shard: ShardId, best: (NodeId, &[Held]), other: (NodeId, &[Held]), findings: &mut Findings) {
     let ((node, records), (other, others)) = (best, other);
     let differ = records.iter().zip(others).find(|(record, other)| record != other);
     if let Some((left, right)) = differ {
-        let held = |held: &Held| format!("id {} of digest {:#x} at offset {}", held.id, held.digest, held.offset);
+        let held = |held: &Held| format!("id {} with digest {:#x} at offset {}", held.id, held.digest, held.offset);
         let (left, right) = (held(left), held(right));
-        findings.add(Rule::Replicas, || format!("in {shard} node {node} holds {left}, but node {other} {right}"));
+        findings.add(Rule::Replicas, || format!("in {shard} node {node} has {left}, but node {other} has {right}"));
     } else if records.len() != others.len() {
         let (count, others) = (records.len(), others.len());
         findings.add(Rule::Replicas, || {
-            format!("of {shard} node {node} holds {count} records, but node {other} holds {others}")
+            format!("in {shard} node {node} has {count} records, but node {other} has {others}")
         });
     }
 }

@@ -1,4 +1,4 @@
-//! One history that keeps every rule, and for each rule histories that break it alone.
+//! Tests the history checker with a valid history, and with histories that each violate one rule.
 
 use super::finding::TOLD_PER_RULE_MAX;
 use super::*;
@@ -15,14 +15,14 @@ fn held(ids: &[u64]) -> Vec<Held> {
     (0..).zip(ids).map(|(offset, id)| Held { offset: Offset(offset), id: *id, digest: id * 16 }).collect()
 }
 
-/// A request sent and answered.
+/// Records a completed append.
 fn append(history: &mut History, producer: u64, ids: &[u64], outcome: Outcome) -> Event {
     let call = history.begin_append(producer, ids.iter().copied().map(sent).collect());
     history.end_append(call, outcome);
     call
 }
 
-/// A read from the start, of node 1.
+/// Records a read from offset 0 on node 1.
 fn read(history: &mut History, ids: &[u64]) {
     let call = history.begin_read(NODES[0], SHARD, Offset(0));
     history.end_read(call, ids.to_vec(), Offset(ids.len() as u64));
@@ -38,7 +38,7 @@ fn count(history: &mut History, producer: u64, count: u64) {
     history.end_count(call, count);
 }
 
-/// Every replica of the first shard holds these.
+/// Sets the final content of every replica of the first shard.
 fn settle(history: &mut History, ids: &[u64]) {
     for node in NODES {
         history.final_content(node, SHARD, held(ids));
@@ -51,7 +51,7 @@ fn breaks(history: &History, sentence: &str) {
 }
 
 #[test]
-fn a_history_that_keeps_every_rule_is_clean() {
+fn a_valid_history_has_no_violations() {
     let mut history = History::default();
     let tail = history.open_tail(BTreeMap::from([(OTHER, Offset(1))]));
     let elsewhere = Sent { id: 9, digest: 144, stream: 2, shard: Some(OTHER) };
@@ -99,14 +99,14 @@ fn a_replica_whose_offsets_have_a_gap_is_reported() {
     gap[1].offset = Offset(2);
     history.final_content(NODES[1], SHARD, gap.clone());
     let sentences = check(&history);
-    assert_eq!(sentences.len(), 2, "the gap, and the difference: {sentences:?}");
-    assert_eq!(sentences[0], "replicas: node 2 holds id 2 at offset 2 of shard-0, where offset 1 comes next.");
+    assert_eq!(sentences.len(), 2, "expected a gap and a mismatch: {sentences:?}");
+    assert_eq!(sentences[0], "replicas: node 2 has id 2 at offset 2 of shard-0, expected offset 1.");
     history.exclude(NODES[0], SHARD);
-    breaks(&history, "replicas: node 2 holds id 2 at offset 2 of shard-0, where offset 1 comes next.");
+    breaks(&history, "replicas: node 2 has id 2 at offset 2 of shard-0, expected offset 1.");
 }
 
 #[test]
-fn a_replica_that_holds_another_record_or_other_bytes_is_reported() {
+fn a_replica_with_a_different_record_or_digest_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     history.final_content(NODES[0], SHARD, held(&[1, 2]));
@@ -117,10 +117,8 @@ fn a_replica_that_holds_another_record_or_other_bytes_is_reported() {
     assert_eq!(
         check(&history),
         [
-            "replicas: in shard-0 node 1 holds id 2 of digest 0x20 at offset 1, but node 2 id 3 of digest 0x30 at \
-         offset 1.",
-            "replicas: in shard-0 node 1 holds id 1 of digest 0x10 at offset 0, but node 3 id 1 of digest 0x11 at \
-         offset 0."
+            "replicas: in shard-0 node 1 has id 2 with digest 0x20 at offset 1, but node 2 has id 3 with digest 0x30 at offset 1.",
+            "replicas: in shard-0 node 1 has id 1 with digest 0x10 at offset 0, but node 3 has id 1 with digest 0x11 at offset 0."
         ]
     );
     history.exclude(NODES[1], SHARD);
@@ -134,14 +132,14 @@ fn a_replica_that_lacks_the_last_record_is_reported() {
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     history.final_content(NODES[0], SHARD, held(&[1]));
     history.final_content(NODES[1], SHARD, held(&[1, 2]));
-    breaks(&history, "replicas: of shard-0 node 2 holds 2 records, but node 1 holds 1.");
+    breaks(&history, "replicas: in shard-0 node 2 has 2 records, but node 1 has 1.");
 }
 
 #[test]
-fn a_shard_of_which_no_replica_says_what_it_holds_is_reported() {
+fn a_shard_without_final_content_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Maybe);
-    breaks(&history, "replicas: no replica says what shard-0 holds in the end.");
+    breaks(&history, "replicas: no replica reported the final content of shard-0.");
     let named: [fn(&mut History); 3] = [
         |history| history.local_read(NODES[0], SHARD, Offset(0), Vec::new()),
         |history| {
@@ -155,19 +153,19 @@ fn a_shard_of_which_no_replica_says_what_it_holds_is_reported() {
     for name in named {
         let mut history = History::default();
         name(&mut history);
-        breaks(&history, "replicas: no replica says what shard-0 holds in the end.");
+        breaks(&history, "replicas: no replica reported the final content of shard-0.");
     }
 }
 
 #[test]
-fn a_shard_that_only_refused_requests_name_needs_no_content() {
+fn a_shard_with_only_rejected_requests_needs_no_final_content() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Refused);
     assert_eq!(check(&history), Vec::<String>::new());
 }
 
 #[test]
-fn a_replica_with_a_gap_is_no_measure_of_the_others() {
+fn a_replica_with_a_gap_is_not_used_as_the_reference() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     read(&mut history, &[1, 2]);
@@ -184,89 +182,86 @@ fn a_replica_with_a_gap_is_no_measure_of_the_others() {
 // stored
 
 #[test]
-fn a_stored_record_that_no_replica_holds_is_reported() {
+fn a_lost_acknowledged_record_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "stored: id 2 is held nowhere, though the request that producer 1 sent at event 1 was answered as stored \
-         at event 2.",
+        "stored: id 2 is lost, although the request that producer 1 sent at event 1 was acknowledged at event 2.",
     );
 }
 
 #[test]
-fn a_record_held_twice_is_reported_in_one_shard_and_across_shards_whatever_its_outcome() {
+fn a_duplicate_within_or_across_shards_is_reported_for_any_outcome() {
     for outcome in [Outcome::Stored, Outcome::Maybe] {
         let mut history = History::default();
         append(&mut history, 1, &[1, 2], outcome);
         settle(&mut history, &[1, 2, 1]);
-        breaks(&history, "stored: id 1 is held twice, in shard-0 at offset 0 and in shard-0 at offset 2.");
+        breaks(&history, "stored: id 1 is stored twice, in shard-0 at offset 0 and in shard-0 at offset 2.");
         let mut history = History::default();
         append(&mut history, 1, &[1], outcome);
         settle(&mut history, &[1]);
         history.final_content(NODES[0], OTHER, held(&[1]));
-        breaks(&history, "stored: id 1 is held twice, in shard-0 at offset 0 and in shard-1 at offset 0.");
+        breaks(&history, "stored: id 1 is stored twice, in shard-0 at offset 0 and in shard-1 at offset 0.");
     }
 }
 
 #[test]
-fn a_refused_record_that_is_held_is_reported() {
+fn a_stored_record_of_a_rejected_request_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Refused);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "stored: shard-0 holds id 1 at offset 0, though the request that producer 1 sent at event 1 was refused \
-         at event 2.",
+        "stored: shard-0 has id 1 at offset 0, although the request that producer 1 sent at event 1 was rejected at event 2.",
     );
 }
 
 #[test]
-fn a_record_that_nobody_sent_is_reported() {
+fn a_stored_record_that_was_never_sent_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     settle(&mut history, &[1, 7]);
-    breaks(&history, "stored: shard-0 holds id 7 at offset 1, which nobody sent.");
+    breaks(&history, "stored: shard-0 has id 7 at offset 1, which was never sent.");
 }
 
 #[test]
-fn other_bytes_than_were_sent_are_reported_though_all_replicas_agree() {
+fn a_wrong_digest_is_reported_even_if_all_replicas_agree() {
     let mut history = History::default();
     let call = history.begin_append(1, vec![Sent { digest: 1, ..sent(1) }]);
     history.end_append(call, Outcome::Maybe);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "stored: id 1 at offset 0 of shard-0 has bytes of digest 0x10, but producer 1 sent 0x1 at event 1.",
+        "stored: id 1 at offset 0 of shard-0 has digest 0x10, but producer 1 sent 0x1 at event 1.",
     );
 }
 
 #[test]
-fn a_record_in_another_shard_than_it_was_sent_for_is_reported() {
+fn a_record_in_the_wrong_shard_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     settle(&mut history, &[]);
     history.final_content(NODES[0], OTHER, held(&[1]));
-    breaks(&history, "stored: id 1, sent at event 1 for shard-0, is held in shard-1 at offset 0.");
+    breaks(&history, "stored: id 1, sent at event 1 for shard-0, is stored in shard-1 at offset 0.");
 }
 
 // order
 
 #[test]
-fn records_of_one_request_and_stream_that_change_places_are_reported() {
+fn reordered_records_of_one_request_and_stream_are_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2, 3], Outcome::Maybe);
     settle(&mut history, &[3, 1]);
     breaks(
         &history,
-        "order: producer 1 sent id 1 before id 3 in stream 1 of its request of event 1, but shard-0 holds them at \
-         offsets 1 and 0.",
+        "order: producer 1 sent id 1 before id 3 in stream 1 of its request at event 1, but shard-0 stores them at offsets 1 and 0.",
     );
 }
 
 #[test]
-fn records_of_one_request_in_different_streams_may_stand_in_any_order() {
+fn records_of_one_request_in_different_streams_may_be_reordered() {
     let mut history = History::default();
     let call = history.begin_append(1, vec![sent(1), Sent { stream: 2, ..sent(2) }]);
     history.end_append(call, Outcome::Stored);
@@ -277,20 +272,20 @@ fn records_of_one_request_in_different_streams_may_stand_in_any_order() {
 // linearizable
 
 #[test]
-fn a_producers_second_request_before_its_first_is_reported() {
+fn reordered_requests_of_one_producer_are_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     append(&mut history, 1, &[2], Outcome::Maybe);
     settle(&mut history, &[2, 1]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 2 at offset 0 came in after event 3 (producer 1 sent it only then), but id 1 \
-         at offset 1, behind it, was there by event 2 (the request that producer 1 sent at event 1 was stored).",
+        "linearizable: in shard-0 id 2 at offset 0 was appended after event 3 (producer 1 sent it then), but the later id 1 at \
+         offset 1 was already present by event 2 (the request that producer 1 sent at event 1 was acknowledged).",
     );
 }
 
 #[test]
-fn requests_at_the_same_time_may_stand_in_any_order_and_so_may_one_after_a_maybe() {
+fn concurrent_and_unacknowledged_requests_may_be_reordered() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Maybe);
     let first = history.begin_append(1, vec![sent(2)]);
@@ -302,33 +297,33 @@ fn requests_at_the_same_time_may_stand_in_any_order_and_so_may_one_after_a_maybe
 }
 
 #[test]
-fn a_read_without_what_was_stored_before_it_began_is_reported() {
+fn a_read_that_misses_an_acknowledged_record_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     read(&mut history, &[]);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 1 at offset 0 came in after event 3 (a read of node 1 that began then saw it \
-         end at offset 0), but it was there by event 2 (the request that producer 1 sent at event 1 was stored).",
+        "linearizable: in shard-0 id 1 at offset 0 was appended after event 3 (a read on node 1 that began then reported end offset \
+         0), but it was already present by event 2 (the request that producer 1 sent at event 1 was acknowledged).",
     );
 }
 
 #[test]
-fn a_read_with_what_was_sent_after_it_returned_is_reported() {
+fn a_read_of_a_record_sent_after_it_returned_is_reported() {
     let mut history = History::default();
     read(&mut history, &[1]);
     append(&mut history, 1, &[1], Outcome::Stored);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 1 at offset 0 came in after event 3 (producer 1 sent it only then), but it \
-         was there by event 2 (a read of node 1 that began at event 1 held it).",
+        "linearizable: in shard-0 id 1 at offset 0 was appended after event 3 (producer 1 sent it then), but it was already present \
+         by event 2 (a read on node 1 that began at event 1 included it).",
     );
 }
 
 #[test]
-fn a_read_that_goes_back_behind_an_earlier_one_is_reported() {
+fn a_read_that_returns_less_than_an_earlier_read_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Maybe);
     read(&mut history, &[1, 2]);
@@ -336,13 +331,13 @@ fn a_read_that_goes_back_behind_an_earlier_one_is_reported() {
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 2 at offset 1 came in after event 5 (a read of node 1 that began then saw it \
-         end at offset 1), but it was there by event 4 (a read of node 1 that began at event 3 held it).",
+        "linearizable: in shard-0 id 2 at offset 1 was appended after event 5 (a read on node 1 that began then reported end offset \
+         1), but it was already present by event 4 (a read on node 1 that began at event 3 included it).",
     );
 }
 
 #[test]
-fn a_read_without_what_a_local_read_a_tail_or_a_search_showed_before_is_reported() {
+fn a_read_that_misses_a_record_from_an_earlier_local_read_tail_or_search_is_reported() {
     let showed: [fn(&mut History); 3] = [
         |history| history.local_read(NODES[1], SHARD, Offset(0), vec![1]),
         |history| {
@@ -352,8 +347,8 @@ fn a_read_without_what_a_local_read_a_tail_or_a_search_showed_before_is_reported
         |history| search(history, 1, 1),
     ];
     let told = [
-        ("event 4", "event 3 (node 2 showed it from its own replica)"),
-        ("event 5", "event 4 (the tail of event 3 showed it)"),
+        ("event 4", "event 3 (node 2 returned it from its local replica)"),
+        ("event 5", "event 4 (the tail opened at event 3 returned it)"),
         ("event 5", "event 4 (a search that began at event 3 found it)"),
     ];
     for (show, (after, by)) in showed.into_iter().zip(told) {
@@ -362,16 +357,16 @@ fn a_read_without_what_a_local_read_a_tail_or_a_search_showed_before_is_reported
         show(&mut history);
         read(&mut history, &[]);
         settle(&mut history, &[1]);
-        let unread = "a read of node 1 that began then saw it end at offset 0";
+        let unread = "a read on node 1 that began then reported end offset 0";
         let sentence = format!(
-            "linearizable: in shard-0 id 1 at offset 0 came in after {after} ({unread}), but it was there by {by}."
+            "linearizable: in shard-0 id 1 at offset 0 was appended after {after} ({unread}), but it was already present by {by}."
         );
         breaks(&history, &sentence);
     }
 }
 
 #[test]
-fn a_bound_that_many_others_contradict_is_told_once() {
+fn a_bound_with_many_contradictions_is_reported_once() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     append(&mut history, 1, &[2], Outcome::Stored);
@@ -383,7 +378,7 @@ fn a_bound_that_many_others_contradict_is_told_once() {
 // read
 
 #[test]
-fn a_read_that_shows_another_record_than_is_held_is_reported() {
+fn a_read_that_returns_the_wrong_record_is_reported() {
     let mut history = History::default();
     let call = history.begin_append(1, vec![sent(1), sent(2), sent(3)]);
     let asked = history.begin_read(NODES[0], SHARD, Offset(1));
@@ -392,13 +387,13 @@ fn a_read_that_shows_another_record_than_is_held_is_reported() {
     settle(&mut history, &[1, 2, 3]);
     breaks(
         &history,
-        "read: the read of shard-0 on node 1 from offset 1, from event 2 to event 3, showed id 3 at offset 1, \
-         where the shard holds id 2.",
+        "read: the read of shard-0 on node 1 from offset 1, from event 2 to event 3, returned id 3 at offset 1, but the shard has \
+         id 2.",
     );
 }
 
 #[test]
-fn a_read_of_more_than_is_held_in_the_end_is_reported() {
+fn a_read_beyond_the_final_end_offset_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     let asked = history.begin_read(NODES[0], SHARD, Offset(0));
@@ -406,13 +401,13 @@ fn a_read_of_more_than_is_held_in_the_end_is_reported() {
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "read: the read of shard-0 on node 1 from offset 0, from event 3 to event 4, saw it end at offset 2, but \
-         in the end it ends at offset 1.",
+        "read: the read of shard-0 on node 1 from offset 0, from event 3 to event 4, reported end offset 2, but the final end \
+         offset is 1.",
     );
 }
 
 #[test]
-fn a_read_that_shows_records_beyond_its_own_end_is_reported() {
+fn a_read_beyond_its_own_end_offset_is_reported() {
     let mut history = History::default();
     let call = history.begin_append(1, vec![sent(1), sent(2)]);
     let asked = history.begin_read(NODES[0], SHARD, Offset(0));
@@ -421,13 +416,13 @@ fn a_read_that_shows_records_beyond_its_own_end_is_reported() {
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "read: the read of shard-0 on node 1 from offset 0, from event 2 to event 3, showed 2 records, which is \
-         beyond its own end at offset 1.",
+        "read: the read of shard-0 on node 1 from offset 0, from event 2 to event 3, returned 2 records, which exceeds its reported \
+         end offset 1.",
     );
 }
 
 #[test]
-fn a_local_read_that_differs_from_the_end_is_reported_and_one_that_is_behind_is_not() {
+fn a_wrong_local_read_is_reported_but_a_stale_one_is_not() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     history.local_read(NODES[2], SHARD, Offset(0), vec![1]);
@@ -437,10 +432,10 @@ fn a_local_read_that_differs_from_the_end_is_reported_and_one_that_is_behind_is_
     assert_eq!(
         check(&history),
         [
-            "read: the local read of shard-0 on node 3 from offset 1, at event 4, showed id 1 at offset 1, where the \
-         shard holds id 2.",
-            "read: the local read of shard-0 on node 3 from offset 1, at event 5, showed id 3 at offset 2, where the \
-         shard holds nothing in the end."
+            "read: the local read of shard-0 on node 3 from offset 1, at event 4, returned id 1 at offset 1, but the shard has id \
+             2.",
+            "read: the local read of shard-0 on node 3 from offset 1, at event 5, returned id 3 at offset 2, which is beyond the \
+             final end of the shard."
         ]
     );
 }
@@ -448,20 +443,20 @@ fn a_local_read_that_differs_from_the_end_is_reported_and_one_that_is_behind_is_
 // search
 
 #[test]
-fn a_search_that_misses_what_was_stored_before_it_began_is_reported() {
+fn a_search_that_misses_an_acknowledged_record_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     search(&mut history, 1, 0);
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 1 at offset 0 came in after event 3 (a search that began then did not find \
-         it), but it was there by event 2 (the request that producer 1 sent at event 1 was stored).",
+        "linearizable: in shard-0 id 1 at offset 0 was appended after event 3 (a search that began then did not find it), but it \
+         was already present by event 2 (the request that producer 1 sent at event 1 was acknowledged).",
     );
 }
 
 #[test]
-fn a_search_that_misses_a_record_which_is_lost_in_the_end_says_when_it_was_gone() {
+fn a_search_that_misses_a_lost_record_reports_when_it_was_missing() {
     let mut history = History::default();
     search(&mut history, 1, 0);
     append(&mut history, 1, &[1], Outcome::Stored);
@@ -470,10 +465,8 @@ fn a_search_that_misses_a_record_which_is_lost_in_the_end_says_when_it_was_gone(
     assert_eq!(
         check(&history),
         [
-            "stored: id 1 is held nowhere, though the request that producer 1 sent at event 3 was answered as stored \
-         at event 4.",
-            "search: the search for id 1, from event 5 to event 6, did not find it, though it was answered as stored \
-         at event 4."
+            "stored: id 1 is lost, although the request that producer 1 sent at event 3 was acknowledged at event 4.",
+            "search: the search for id 1, from event 5 to event 6, did not find it, although it was acknowledged at event 4."
         ]
     );
 }
@@ -488,21 +481,21 @@ fn a_search_that_finds_a_record_twice_is_reported() {
 }
 
 #[test]
-fn a_search_that_finds_what_no_shard_holds_in_the_end_is_reported() {
+fn a_search_that_finds_a_record_missing_from_the_final_content_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Maybe);
     search(&mut history, 1, 1);
     settle(&mut history, &[]);
     breaks(
         &history,
-        "search: the search for id 1, from event 3 to event 4, found it, but no shard holds it in the end.",
+        "search: the search for id 1, from event 3 to event 4, found it, but it is not in the final content of any shard.",
     );
 }
 
 // query
 
 #[test]
-fn a_query_that_shows_all_that_was_there_and_leaves_out_what_came_later_is_sound() {
+fn a_query_may_omit_records_sent_after_it_started() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Stored);
     let query = history.begin_query();
@@ -513,7 +506,7 @@ fn a_query_that_shows_all_that_was_there_and_leaves_out_what_came_later_is_sound
 }
 
 #[test]
-fn a_query_that_leaves_out_what_an_earlier_one_showed_is_reported() {
+fn a_query_that_omits_a_record_returned_by_an_earlier_query_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Maybe);
     for (found, missed) in [(vec![1], vec![]), (vec![], vec![1])] {
@@ -523,23 +516,23 @@ fn a_query_that_leaves_out_what_an_earlier_one_showed_is_reported() {
     settle(&mut history, &[1]);
     breaks(
         &history,
-        "linearizable: in shard-0 id 1 at offset 0 came in after event 5 (a search that began then did not find it), \
-         but it was there by event 4 (a search that began at event 3 found it).",
+        "linearizable: in shard-0 id 1 at offset 0 was appended after event 5 (a search that began then did not find it), but it \
+         was already present by event 4 (a search that began at event 3 found it).",
     );
 }
 
 #[test]
-fn a_query_that_shows_what_no_shard_holds_in_the_end_is_reported() {
+fn a_query_that_returns_a_record_missing_from_the_final_content_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Maybe);
     let query = history.begin_query();
     history.end_query(query, vec![1], vec![]);
     settle(&mut history, &[]);
-    breaks(&history, "query: the query for id 1, from event 3 to event 4, found it, but no shard holds it in the end.");
+    breaks(&history, "query: the query for id 1, from event 3 to event 4, found it, but it is not in the final content of any shard.");
 }
 
 #[test]
-fn a_tail_of_some_records_shows_each_of_them_and_no_other() {
+fn a_filtered_tail_must_return_exactly_the_matching_records() {
     let told = |shown: &[u64]| {
         let mut history = History::default();
         append(&mut history, 1, &[1, 2, 3, 4, 5], Outcome::Stored);
@@ -550,29 +543,28 @@ fn a_tail_of_some_records_shows_each_of_them_and_no_other() {
         check(&history)
     };
     assert_eq!(told(&[2, 4]), [""; 0]);
-    let tail = "tail: the tail of event 3";
-    assert_eq!(told(&[2, 5]), [format!("{tail} left out offset 3 of shard-0: at event 5 it showed offset 4.")]);
-    assert_eq!(told(&[2, 3]), [format!("{tail} wanted next offset 3 of shard-0: at event 5 it showed offset 2.")]);
-    assert_eq!(told(&[2, 2]), [format!("{tail} went back from offset 3 of shard-0: at event 5 it showed offset 1.")]);
+    let tail = "tail: the tail opened at event 3";
+    assert_eq!(told(&[2, 5]), [format!("{tail} skipped offset 3 of shard-0: at event 5 it returned offset 4.")]);
+    assert_eq!(told(&[2, 3]), [format!("{tail} returned a non-matching record before offset 3 of shard-0: at event 5 it returned offset 2.")]);
+    assert_eq!(told(&[2, 2]), [format!("{tail} moved backwards instead of returning offset 3 of shard-0: at event 5 it returned offset 1.")]);
 }
 
 // count
 
 #[test]
-fn a_count_below_what_was_stored_before_it_began_is_reported() {
+fn a_count_below_the_acknowledged_records_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     count(&mut history, 1, 1);
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "count: the count of producer 1, from event 3 to event 4, was 1, but at least 2 of its records were there \
-         before it began and at most 2 before it was answered.",
+        "count: the count of producer 1, from event 3 to event 4, returned 1, expected at least 2 and at most 2.",
     );
 }
 
 #[test]
-fn a_count_below_what_was_shown_before_it_began_is_reported() {
+fn a_count_below_the_previously_returned_records_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Maybe);
     search(&mut history, 2, 1);
@@ -580,13 +572,12 @@ fn a_count_below_what_was_shown_before_it_began_is_reported() {
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "count: the count of producer 1, from event 5 to event 6, was 1, but at least 2 of its records were there \
-         before it began and at most 2 before it was answered.",
+        "count: the count of producer 1, from event 5 to event 6, returned 1, expected at least 2 and at most 2.",
     );
 }
 
 #[test]
-fn a_count_above_what_was_sent_or_is_held_in_the_end_is_reported() {
+fn a_count_above_the_sent_or_stored_records_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Maybe);
     append(&mut history, 2, &[3], Outcome::Maybe);
@@ -595,8 +586,7 @@ fn a_count_above_what_was_sent_or_is_held_in_the_end_is_reported() {
     settle(&mut history, &[1, 3, 4]);
     breaks(
         &history,
-        "count: the count of producer 1, from event 5 to event 6, was 2, but at least 0 of its records were there \
-         before it began and at most 1 before it was answered.",
+        "count: the count of producer 1, from event 5 to event 6, returned 2, expected at least 0 and at most 1.",
     );
 }
 
@@ -610,11 +600,11 @@ fn a_count_below_an_earlier_one_is_reported() {
     history.end_count(slow, 1);
     count(&mut history, 1, 1);
     settle(&mut history, &[1, 2]);
-    breaks(&history, "count: the count of producer 1, from event 9 to event 10, was 1, after one was 2 at event 5.");
+    breaks(&history, "count: the count of producer 1, from event 9 to event 10, returned 1, but an earlier count returned 2 at event 5.");
 }
 
 #[test]
-fn a_count_is_compared_with_all_that_were_answered_before_it_began() {
+fn a_count_is_compared_with_all_counts_that_returned_before_it_started() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Maybe);
     let slow = history.begin_count(1);
@@ -628,7 +618,7 @@ fn a_count_is_compared_with_all_that_were_answered_before_it_began() {
 // tail
 
 #[test]
-fn a_tail_that_leaves_out_repeats_or_starts_elsewhere_is_reported() {
+fn a_tail_that_skips_repeats_or_starts_at_the_wrong_offset_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2, 3], Outcome::Stored);
     let gap = history.open_tail(BTreeMap::new());
@@ -643,15 +633,17 @@ fn a_tail_that_leaves_out_repeats_or_starts_elsewhere_is_reported() {
     assert_eq!(
         check(&history),
         [
-            "tail: the tail of event 3 left out offset 1 of shard-0: at event 5 it showed offset 2.",
-            "tail: the tail of event 6 went back from offset 2 of shard-0: at event 8 it showed offset 1.",
-            "tail: the tail of event 9 went back from offset 1 of shard-0: at event 10 it showed offset 0."
+            "tail: the tail opened at event 3 skipped offset 1 of shard-0: at event 5 it returned offset 2.",
+            "tail: the tail opened at event 6 moved backwards instead of returning offset 2 of shard-0: at event 8 it returned \
+             offset 1.",
+            "tail: the tail opened at event 9 moved backwards instead of returning offset 1 of shard-0: at event 10 it returned \
+             offset 0."
         ]
     );
 }
 
 #[test]
-fn a_tail_that_shows_another_record_than_is_held_is_reported() {
+fn a_tail_that_returns_the_wrong_record_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     let tail = history.open_tail(BTreeMap::new());
@@ -659,12 +651,12 @@ fn a_tail_that_shows_another_record_than_is_held_is_reported() {
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "tail: the tail of event 3, in shard-0 at event 4, showed id 2 at offset 0, where the shard holds id 1.",
+        "tail: the tail opened at event 3, in shard-0 at event 4, returned id 2 at offset 0, but the shard has id 1.",
     );
 }
 
 #[test]
-fn a_tail_closed_elsewhere_than_it_has_come_is_reported() {
+fn a_tail_closed_with_a_wrong_cursor_is_reported() {
     let mut history = History::default();
     append(&mut history, 1, &[1, 2], Outcome::Stored);
     let tail = history.open_tail(BTreeMap::new());
@@ -673,15 +665,14 @@ fn a_tail_closed_elsewhere_than_it_has_come_is_reported() {
     settle(&mut history, &[1, 2]);
     breaks(
         &history,
-        "tail: the tail of event 3 was closed at event 5 with offset 2 of shard-0 next, but it had shown the \
-         shard up to offset 1.",
+        "tail: the tail opened at event 3 was closed at event 5 with cursor 2 in shard-0, but had returned records up to offset 1.",
     );
 }
 
-// the whole
+// general
 
 #[test]
-fn of_one_rule_the_first_violations_are_told_and_the_rest_counted() {
+fn only_the_first_violations_of_a_rule_are_listed_and_the_rest_counted() {
     let mut history = History::default();
     let lost: Vec<u64> = (1..=TOLD_PER_RULE_MAX as u64 + 3).collect();
     append(&mut history, 1, &lost, Outcome::Stored);
@@ -692,7 +683,7 @@ fn of_one_rule_the_first_violations_are_told_and_the_rest_counted() {
 }
 
 #[test]
-fn a_hundred_thousand_records_are_judged() {
+fn the_checker_scales_to_a_hundred_thousand_records() {
     const RECORDS: u64 = 100_000;
     let mut history = History::default();
     let tail = history.open_tail(BTreeMap::new());
@@ -714,16 +705,16 @@ fn a_hundred_thousand_records_are_judged() {
 }
 
 #[test]
-#[should_panic(expected = "id 1 was sent before")]
-fn an_id_is_sent_once() {
+#[should_panic(expected = "id 1 was already sent")]
+fn sending_an_id_twice_panics() {
     let mut history = History::default();
     append(&mut history, 1, &[1], Outcome::Refused);
     append(&mut history, 1, &[1], Outcome::Stored);
 }
 
 #[test]
-#[should_panic(expected = "the call of event 1 is not open")]
-fn a_call_is_answered_once() {
+#[should_panic(expected = "the call at event 1 is not open")]
+fn ending_a_call_twice_panics() {
     let mut history = History::default();
     let call = append(&mut history, 1, &[1], Outcome::Refused);
     history.end_append(call, Outcome::Stored);

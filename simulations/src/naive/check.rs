@@ -1,4 +1,4 @@
-//! The engine held against the naive evaluator: data and queries of a seed, and where the two differ.
+//! Differential test: runs a seed's queries on both the query engine and the reference evaluator, and reports the differences.
 
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
@@ -12,39 +12,35 @@ use super::engine::World;
 use super::{Answer, Ask, Failure, Record, Set, answer};
 use crate::draw::Dice;
 
-/// Queries of one seed, over the same data.
+/// Number of queries per seed. They all run on the same data.
 pub const QUERIES: u64 = 20;
-/// How far two numbers may be apart, as a part of them and at least: sums in another order differ in the last digits.
+/// Relative and absolute tolerance for comparing floats, because the summation order affects the last digits.
 const APART: f64 = 1e-9;
 const APART_LEAST: f64 = 1e-6;
 
-/// What was compared.
+/// Statistics and differences of one or more seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Queries that were drawn.
+    /// Number of queries run.
     pub queries: u64,
-    /// Those with an answer that holds something.
+    /// Number of queries with a non-empty result.
     pub found: u64,
-    /// Those that have no answer, on both sides.
+    /// Number of queries that failed in the reference evaluator, and so must fail in the engine.
     pub failed: u64,
-    /// How often each construct was in a query that was compared.
+    /// How often each LogQL construct was used.
     pub constructs: BTreeMap<String, u64>,
-    /// What differs.
     pub differences: Vec<Difference>,
 }
 
-/// A query that the engine answers in another way.
+/// A query for which the engine and the reference evaluator disagree.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// The seed.
     pub seed: u64,
-    /// Which query of it.
+    /// The index of the query within the seed.
     pub number: u64,
-    /// Its text.
     pub query: String,
-    /// When it is asked.
     pub ask: Ask,
-    /// What differs.
+    /// A description of the difference.
     pub what: String,
 }
 
@@ -58,7 +54,7 @@ impl AddAssign for Report {
     }
 }
 
-/// Asks the queries of a seed, and compares.
+/// Runs the queries of a seed and compares the results.
 pub fn run(seed: u64) -> Result<Report> {
     let batches = draw::data::batches(&mut Dice::new(seed, "logql data"));
     let world = World::new(&batches).with_context(|| format!("storing the records of seed {seed}"))?;
@@ -108,14 +104,15 @@ fn compare(
     let (expected, found) = match (expected, found) {
         (Err(_), Err(refused @ QueryError::Parse { .. })) => return Some(refused.to_string()),
         (Err(_), Err(_)) => return None,
-        (Err(expected), Ok(found)) => return Some(format!("it should fail ({expected:?}), and is\n{}", shown(&found))),
-        (Ok(expected), Err(found)) => return Some(format!("it should be\n{}\nand fails: {found}", shown(&expected))),
+        (Err(expected), Ok(found)) => return Some(format!("expected the query to fail ({expected:?}), but got\n{}", shown(&found))),
+        (Ok(expected), Err(found)) => return Some(format!("expected\n{}\nbut the query failed: {found}", shown(&expected))),
         (Ok(expected), Ok(found)) => (expected, found),
     };
     differs(records, drawn, &expected, &found)
 }
 
-/// Where one answer is not the other: numbers may be apart in their last digits, and of equal series any may be chosen.
+/// Describes the difference between two results, if any. Floats are compared with a tolerance, and ties in rankings may be broken either
+/// way.
 pub(crate) fn differs<'a>(
     records: impl IntoIterator<Item = &'a Record>,
     drawn: &Drawn,
@@ -138,14 +135,14 @@ pub(crate) fn differs<'a>(
         }
         (_, expected, found) => alike(&points(expected), &points(found)),
     };
-    (!same).then(|| format!("it should be\n{}\nand is\n{}", shown(expected), shown(found)))
+    (!same).then(|| format!("expected\n{}\nbut got\n{}", shown(expected), shown(found)))
 }
 
 fn chooses(op: AggregateOp) -> bool {
     matches!(op, AggregateOp::Topk | AggregateOp::Bottomk | AggregateOp::ApproxTopk)
 }
 
-/// Values of metric answers by series and point.
+/// The values of a metric result, by series and step index.
 pub(crate) type Points = BTreeMap<(Set, u32), f64>;
 
 pub(crate) fn points(answer: &Answer) -> Points {
@@ -160,7 +157,7 @@ pub(crate) fn points(answer: &Answer) -> Points {
     }
 }
 
-/// Whether two numbers are the same but for their last digits.
+/// Returns true if two floats are equal within the tolerance, or both NaN.
 pub(crate) fn near(left: f64, right: f64) -> bool {
     left == right
         || (left.is_nan() && right.is_nan())
@@ -172,7 +169,8 @@ fn alike(expected: &Points, found: &Points) -> bool {
         && expected.iter().zip(found).all(|(expected, found)| expected.0 == found.0 && near(*expected.1, *found.1))
 }
 
-/// Of equal series any may be chosen: the same values at each point, and each of a series that has it.
+/// Compares `topk` or `bottomk` results, allowing for ties. Each step must have the same values, and each returned series must really have
+/// its value.
 fn chosen_alike<'a>(
     records: impl IntoIterator<Item = &'a Record>,
     inner: &MetricExpr,
@@ -198,5 +196,5 @@ fn shown(answer: &Answer) -> String {
         Answer::Vector(series) => series.iter().map(|series| format!("{series:?}")).collect(),
         Answer::Scalar(number) => vec![number.to_string()],
     };
-    if lines.is_empty() { "nothing".to_owned() } else { lines.join("\n") }
+    if lines.is_empty() { "(empty)".to_owned() } else { lines.join("\n") }
 }

@@ -1,8 +1,8 @@
-//! Data and queries drawn from a seed: streams of four kinds of lines, and queries that mostly find something in them.
+//! Generates data and queries from a seed: streams with four line formats, and queries that usually match some of the records.
 //!
-//! Numbers are whole or have few binary digits, so that sums are exact in any order; what compares or ranks series is only
-//! drawn over such numbers, since the last digit of others is nobody's promise. Where Loki's documentation leaves open
-//! which series a rank prefers, it stands where that does not matter.
+//! Values are integers or have few significant bits, so sums are exact in any order. Comparisons and rankings are only generated over such
+//! values, because rounding is unspecified. Loki does not document how rankings break ties, so they only appear where ties cannot affect
+//! the comparison.
 
 pub mod data;
 mod metrics;
@@ -17,16 +17,14 @@ use data::{END, SECOND, START};
 
 pub use words::{constructs, used};
 
-/// A query and when it is asked.
+/// A generated query and its time parameters.
 #[derive(Clone, Debug)]
 pub struct Drawn {
-    /// What.
     pub query: Expr,
-    /// When.
     pub ask: Ask,
 }
 
-/// The next query of a stream of draws.
+/// Generates a random query.
 pub(crate) fn query(dice: &mut Dice) -> Drawn {
     if dice.below(100) < 40 {
         let kind = stages::Kind::draw(dice);
@@ -38,7 +36,7 @@ pub(crate) fn query(dice: &mut Dice) -> Drawn {
     Drawn { query: Expr::Metric(expr), ask }
 }
 
-/// A time at which records are; often that of one of them.
+/// Returns a time within the data's range, often the exact timestamp of a record.
 fn time(dice: &mut Dice) -> i64 {
     START + (END - START) / 4 + five(dice, (END - START) * 3 / 4)
 }
@@ -56,7 +54,7 @@ fn range(dice: &mut Dice) -> Ask {
     Ask::Range { start, end, step, limit, forward: dice.one_in(2) }
 }
 
-/// One of several texts.
+/// Returns one of the strings at random.
 fn word<'a>(dice: &mut Dice, from: &[&'a str]) -> &'a str {
     let word: &&str = dice.pick(from);
     word

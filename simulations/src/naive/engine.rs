@@ -1,5 +1,5 @@
-//! The query engine over the same records: shards with heads, sealed segments and records that came late, asked as a
-//! node asks them, and what it answers in the words of the naive evaluator.
+//! Runs the real query engine over the generated records, and converts its results to the reference evaluator's types. The shards have
+//! heads, sealed segments and late records, and are queried the same way as by a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use super::{Answer, Ask, Record, Row, Set};
 
 const TENANT: &str = "t";
 
-/// Shards as they are when the queries come.
+/// The shards that queries run on.
 pub(super) struct World(Vec<View>);
 
 impl World {
@@ -38,7 +38,7 @@ impl World {
         shards.into_iter().map(view).collect::<Result<_>>().map(Self)
     }
 
-    /// What the engine answers to the query's text. The shards' parts come in the order of `first`, that one first.
+    /// Runs the query's text through the engine. The shards' partial results are merged starting with shard index `first`.
     pub(super) fn answer(&self, query: &Expr, ask: Ask, first: usize) -> Result<Result<Answer, QueryError>> {
         let text = query.to_string();
         let parsed = match ask {
@@ -58,7 +58,7 @@ impl World {
             Query::Metric(metric) => *query == Expr::Metric(metric.expr.clone()),
             Query::Streams(_) | Query::Overview(_) => false,
         };
-        ensure!(same, "the text was read as another query: {parsed:?}");
+        ensure!(same, "the printed query parsed as a different query: {parsed:?}");
         Ok(self.gathered(parsed, first).map(answer))
     }
 
@@ -104,7 +104,7 @@ fn view<'a>(disk: &LossyDisk, id: ShardId, batches: impl Iterator<Item = &'a Bat
         if batch.seal {
             index += 1;
             let applied = shard.apply(Index(index), Term(1), &Command::encode_seal(Index(0))).context("sealing")?;
-            let Applied::Seal(job) = applied else { bail!("a seal was no seal") };
+            let Applied::Seal(job) = applied else { bail!("a seal command did not produce a seal job") };
             segments.push(sealed(disk, &job)?);
             shard.sealed(job.position().index);
         }
@@ -151,7 +151,7 @@ fn answer(outcome: Outcome) -> Answer {
     }
 }
 
-/// The labels that an answer folds into the stream: metadata beside a label of its name becomes another.
+/// Converts a record to a result row. Metadata becomes labels, with the suffix `_extracted` if a stream label has the same name.
 pub(crate) fn row(record: AnswerRecord) -> Row {
     let mut labels = set(&record.labels);
     for (name, value) in record.metadata {
@@ -159,7 +159,7 @@ pub(crate) fn row(record: AnswerRecord) -> Row {
         labels.insert(name, value);
     }
     labels.extend(record.parsed.into_iter().filter(|(_, value)| !value.is_empty()));
-    // What an error is explained with is in nobody's words but the engine's.
+    // The wording of error details is specific to the engine.
     labels.remove("__error_details__");
     (record.timestamp, (record.shard.0, record.offset), labels, record.line)
 }

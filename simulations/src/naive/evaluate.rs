@@ -1,4 +1,4 @@
-//! Numbers at one time: aggregation over series, and operators between them.
+//! Evaluates metric expressions at one point in time: vector aggregations and binary operators.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use super::pipeline::holds;
 use super::samples::{Sample, grouped, ranged, samples};
 use super::{Answer, Failure, Record, Set, texts};
 
-/// What an expression is at one time.
+/// The value of an expression at one point in time.
 pub(super) enum Value {
     Scalar(f64),
-    /// Series, in the order of a sort above all others.
+    /// Series and their values. The order only matters if the outermost expression sorts.
     Vector(Vec<(Set, f64)>),
 }
 
@@ -23,7 +23,7 @@ impl Value {
         }
     }
 
-    /// Over a range a number is a series without labels.
+    /// Returns the value as series. A scalar becomes one series without labels.
     pub(super) fn series(self) -> Vec<(Set, f64)> {
         match self {
             Self::Scalar(number) => vec![(Set::new(), number)],
@@ -34,7 +34,7 @@ impl Value {
 
 pub(super) struct Evaluator<'a> {
     records: Vec<&'a Record>,
-    /// What each range expression was found to select, by where it is: the same at every time.
+    /// Caches the samples of each range expression by its address, since they do not depend on the evaluation time.
     selected: BTreeMap<*const RangeExpr, Vec<Sample>>,
 }
 
@@ -43,7 +43,7 @@ impl<'a> Evaluator<'a> {
         Self { records, selected: BTreeMap::new() }
     }
 
-    /// A range at one time; `above` are the groups that it is asked for.
+    /// Evaluates a range aggregation. `above` is the grouping pushed down from the enclosing aggregation.
     fn ranged(&mut self, range: &RangeExpr, above: Option<&Grouping>, time: i64) -> Result<Vec<(Set, f64)>, Failure> {
         let groups = range.grouping.as_ref().or(above);
         let samples = self.selected.entry(range).or_insert_with(|| samples(&self.records, range, groups));
@@ -98,7 +98,7 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// Whether an aggregation asks the range below it for its own groups alone: sums of sums are sums, and so are extremes.
+/// Returns true if an aggregation's grouping can be pushed down into the range aggregation, as for a sum of sums or a maximum of maxima.
 fn takes_groups(above: AggregateOp, range: RangeOp) -> bool {
     use RangeOp::{BytesOverTime, BytesRate, CountOverTime, MaxOverTime, MinOverTime, Rate, SumOverTime};
     let below = match above {
@@ -118,7 +118,7 @@ fn takes_groups(above: AggregateOp, range: RangeOp) -> bool {
     below.contains(&range)
 }
 
-/// The series, where no two of them have the same labels.
+/// Returns the series, or fails if two have the same labels.
 fn told_apart(series: Vec<(Set, f64)>) -> Result<Vec<(Set, f64)>, Failure> {
     let names: std::collections::BTreeSet<&Set> = series.iter().map(|(labels, _)| labels).collect();
     if names.len() == series.len() { Ok(series) } else { Err(Failure::Matching) }
@@ -162,13 +162,13 @@ struct Operator<'a> {
 }
 
 impl Operator<'_> {
-    /// The result for two numbers: of a comparison 0 or 1.
+    /// Applies the operator to two numbers. A comparison gives 0 or 1.
     fn number(&self, left: f64, right: f64) -> f64 {
         match self.op {
             BinaryOp::Add => left + right,
             BinaryOp::Subtract => left - right,
             BinaryOp::Multiply => left * right,
-            // "Dividing by zero (which produces `NaN`)", also of what is not zero.
+            // Loki's documentation says "Dividing by zero (which produces `NaN`)". That includes non-zero dividends.
             BinaryOp::Divide if right == 0.0 => f64::NAN,
             BinaryOp::Divide => left / right,
             BinaryOp::Modulo => left % right,
@@ -178,14 +178,14 @@ impl Operator<'_> {
         }
     }
 
-    /// The same for a sample: a comparison without `bool` lets `kept` through, or nothing.
+    /// Applies the operator to a sample. A comparison without `bool` acts as a filter, and returns `kept` or `None`.
     fn passed(&self, kept: f64, left: f64, right: f64) -> Option<f64> {
         let value = self.number(left, right);
         let filters = matches!(self.op, BinaryOp::Compare(_)) && !self.gives_bool;
         if filters { (value == 1.0).then_some(kept) } else { Some(value) }
     }
 
-    /// The labels by which two series meet.
+    /// Returns the labels on which series are matched.
     fn key(&self, labels: &Set) -> Set {
         match self.matching {
             Matching::On(names) => grouped(&Grouping::By(names.clone()), labels),
@@ -216,8 +216,8 @@ impl Operator<'_> {
         }
     }
 
-    /// Each of `many` with the one it meets; `taken` are the labels it takes over from that, `None` where it must be alone
-    /// itself and keeps no label but those by which they met.
+    /// Joins each series of `many` with its match in `one`. `taken` lists the labels to copy from the match. `None` means one-to-one
+    /// matching, which keeps only the matching labels.
     fn joined(
         &self,
         many: &[(Set, f64)],

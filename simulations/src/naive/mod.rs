@@ -1,8 +1,7 @@
-//! LogQL over plain records, by the letter of Loki's documentation, as slow and as short as it can be: what the query
-//! engine is held against. It shares nothing with the engine but the tree of a query, and does not know how records are
-//! stored, in how many shards, or what the engine makes of a query.
+//! A simple reference evaluator for LogQL, written from Loki's documentation, against which the query engine is tested. It works on plain
+//! records and shares only the query AST with the engine.
 //!
-//! Where the documentation is silent a comment beginning with "Silent:" says what was taken.
+//! Comments that start with "Undocumented:" give the behaviour chosen where Loki's documentation does not specify one.
 
 pub mod check;
 pub mod draw;
@@ -25,83 +24,78 @@ pub(crate) use engine::row;
 use evaluate::Evaluator;
 use pipeline::Entry;
 
-/// Labels: name and value. An empty value is an absent label.
+/// A label set. An empty value is equivalent to an absent label.
 pub type Set = BTreeMap<String, String>;
 
-/// What was stored.
+/// A stored record.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// Nanoseconds since the Unix epoch.
     pub timestamp: i64,
-    /// Shard and offset: which of two records of one time comes first.
+    /// Shard and offset, which order records with equal timestamps.
     pub place: (u32, u64),
-    /// The stream.
+    /// The stream labels.
     pub labels: Set,
-    /// Fields beside the line.
+    /// Structured metadata.
     pub metadata: Vec<(String, String)>,
-    /// The line.
     pub line: String,
 }
 
-/// When, and how much.
+/// The time parameters of a query.
 #[derive(Clone, Copy, Debug)]
 pub enum Ask {
-    /// Log queries look at [start, end), metric queries at the multiples of the step between its `ends`.
+    /// A range query. Log queries cover `[start, end)`. Metric queries are evaluated at the multiples of `step` given by `ends`.
     Range {
-        /// The beginning.
         start: i64,
-        /// The end.
         end: i64,
-        /// Between two points.
         step: i64,
-        /// Most records.
+        /// Maximum number of records.
         limit: usize,
-        /// Whether the oldest come first.
+        /// Whether the oldest records come first.
         forward: bool,
     },
-    /// At one time.
+    /// An instant query.
     Instant(i64),
 }
 
-/// A record of an answer: its time, its place, its labels with what was extracted, and its line.
+/// A result row: timestamp, shard and offset, labels (including extracted ones) and line.
 pub type Row = (i64, (u32, u64), Set, String);
 
-/// What a query finds.
+/// A query result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// Records in their order.
+    /// Log records, in result order.
     Rows(Vec<Row>),
-    /// Series with the numbers of their points.
+    /// Series, each with its step indexes and values.
     Matrix(BTreeMap<Set, Vec<(u32, f64)>>),
-    /// Series at one time; in an order only where the query sorts.
+    /// One value per series. The order only matters if the query sorts.
     Vector(Vec<(Set, f64)>),
-    /// A number at one time.
     Scalar(f64),
 }
 
-/// Why a query has no answer.
+/// The reason why a query fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// A sample that was counted carries `__error__`.
+    /// A sample in an aggregation has an `__error__` label.
     Pipeline,
-    /// Several series of one side meet one of the other, or results are not told apart.
+    /// Vector matching is ambiguous, or the result has duplicate label sets.
     Matching,
-    /// Records at one time.
+    /// A log query was sent as an instant query.
     LogsAtInstant,
 }
 
-/// Whether a record is of a stream that a query selects.
+/// Returns true if the record's stream matches the query's selector.
 pub fn is_of(record: &Record, logs: &LogExpr) -> bool {
     let value = |name: &str| record.labels.get(name).map_or("", String::as_str);
     logs.matchers.iter().all(|matcher| fits(matcher, value(&matcher.name)))
 }
 
-/// What a log query makes of one record, its labels and its line; `None` where it leaves the record out.
+/// Runs a log query on one record. Returns the resulting labels and line, or `None` if the record is filtered out.
 pub fn passed(record: &Record, logs: &LogExpr) -> Option<(Set, String)> {
     Entry::select(record, logs).map(|entry| (entry.labels(), entry.line))
 }
 
-/// The answer to a query over all there is.
+/// Evaluates a query over the given records.
 pub fn answer<'a>(records: impl IntoIterator<Item = &'a Record>, query: &Expr, ask: Ask) -> Result<Answer, Failure> {
     let records = records.into_iter();
     match (query, ask) {
@@ -127,7 +121,7 @@ pub fn answer<'a>(records: impl IntoIterator<Item = &'a Record>, query: &Expr, a
             let mut evaluator = Evaluator::new(records.collect());
             let mut matrix: BTreeMap<Set, Vec<(u32, f64)>> = BTreeMap::new();
             let (first, last) = ends(start, end, step);
-            for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("above zero"))) {
+            for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("the step is positive"))) {
                 for (labels, value) in evaluator.at(expr, time)?.series() {
                     matrix.entry(labels).or_default().push((point, value));
                 }
@@ -137,14 +131,14 @@ pub fn answer<'a>(records: impl IntoIterator<Item = &'a Record>, query: &Expr, a
     }
 }
 
-/// The first and the last point of a metric query: the multiples of its step that enclose its range.
+/// Returns the first and last evaluation time of a metric query: the multiples of `step` that enclose its range.
 pub fn ends(start: i64, end: i64, step: i64) -> (i64, i64) {
     (start - start.rem_euclid(step), end + (-end).rem_euclid(step))
 }
 
-/// Whether a value fits a matcher; of an absent label it is empty.
+/// Returns true if a label value satisfies a matcher. Pass an empty value for an absent label.
 fn fits(matcher: &Matcher, value: &str) -> bool {
-    // A matcher's expression must match the whole value, and `.` matches a line end too.
+    // The regular expression must match the whole value, and `.` also matches a newline.
     let matches = || texts::regex(&format!("^(?s:{})$", matcher.value)).is_match(value);
     match matcher.op {
         MatchOp::Equal => value == matcher.value,

@@ -1,16 +1,16 @@
-//! JSON and logfmt, as far as labels are extracted from them.
+//! JSON and logfmt parsers for label extraction.
 
-/// A JSON value with the text it was read from.
+/// A JSON value and its source text.
 pub(super) struct Json<'a> {
     raw: &'a str,
     kind: Kind<'a>,
-    /// Whether its end was there. Of what breaks off there is what stands before the break.
+    /// Whether the value is complete. A truncated value holds everything before the error.
     is_whole: bool,
 }
 
 enum Kind<'a> {
     Text(String),
-    /// A number or a boolean, as it was written.
+    /// A number or boolean, kept as source text.
     Bare,
     Null,
     Array(Vec<Json<'a>>),
@@ -18,39 +18,36 @@ enum Kind<'a> {
 }
 
 impl<'a> Json<'a> {
-    /// A whole document; `None` where it is none.
+    /// Parses a complete document with no trailing text.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let mut rest = text;
         let value = value(&mut rest).filter(|value| value.is_whole)?;
         rest.trim_start_matches(SPACE).is_empty().then_some(value)
     }
 
-    /// What a text begins with; `None` where that is no document.
+    /// Parses a complete value at the start of the text, ignoring what follows.
     pub(super) fn first(text: &'a str) -> Option<Self> {
         Self::begun(text).filter(Self::is_whole)
     }
 
-    /// The same, also of a document that breaks off.
+    /// Like `first`, but also accepts a truncated value.
     pub(super) fn begun(text: &'a str) -> Option<Self> {
         value(&mut { text })
     }
 
-    /// Whether its end is there.
     pub(super) fn is_whole(&self) -> bool {
         self.is_whole
     }
 
-    /// Whether it is an array.
     pub(super) fn is_list(&self) -> bool {
         matches!(self.kind, Kind::Array(_))
     }
 
-    /// Whether there are properties in it.
     pub(super) fn is_object(&self) -> bool {
         matches!(self.kind, Kind::Object(_))
     }
 
-    /// Every property that is neither null nor an array, nested ones with the names above them and `_` between.
+    /// Flattens an object, joining nested names with `_`. Nulls and arrays are skipped.
     pub(super) fn properties(&self) -> Vec<(String, String)> {
         let Kind::Object(fields) = &self.kind else { return Vec::new() };
         let mut found = Vec::new();
@@ -67,7 +64,7 @@ impl<'a> Json<'a> {
         found
     }
 
-    /// Its own fields that are texts.
+    /// Returns the top-level string fields.
     pub(super) fn texts(&self) -> Vec<(String, String)> {
         let Kind::Object(fields) = &self.kind else { return Vec::new() };
         let text = |(name, field): &(String, Json<'_>)| match &field.kind {
@@ -77,8 +74,8 @@ impl<'a> Json<'a> {
         fields.iter().filter_map(text).collect()
     }
 
-    /// What lies at `a.b[0]["c d"]`, as a label has it; arrays and objects as JSON. `None` where nothing whole does, and
-    /// `Some(None)` for null.
+    /// Returns the label value at a path such as `a.b[0]["c d"]`. Arrays and objects are returned as JSON. Returns `None` if there is no
+    /// complete value at the path, and `Some(None)` for null.
     pub(super) fn at(&self, path: &str) -> Option<Option<String>> {
         let mut here = self;
         for step in steps(path) {
@@ -121,7 +118,7 @@ fn value<'a>(rest: &mut &'a str) -> Option<Json<'a>> {
     Some(Json { raw: &from[..from.len() - rest.len()], kind, is_whole })
 }
 
-/// A number, a boolean or null at the front.
+/// Parses a leading number, boolean or null.
 fn word<'a>(rest: &mut &'a str) -> Option<Kind<'a>> {
     let end = rest.find(|letter: char| !letter.is_ascii_alphanumeric() && !"+-.".contains(letter));
     let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
@@ -134,7 +131,7 @@ fn word<'a>(rest: &mut &'a str) -> Option<Kind<'a>> {
     }
 }
 
-/// Items with commas between them, up to the closing bracket, and whether that was there. `item` says of each whether it is whole.
+/// Parses comma-separated items up to `close`, and returns whether `close` was found. `item` also returns whether its item is complete.
 fn list<'a, T>(
     rest: &mut &'a str,
     close: char,
@@ -158,7 +155,7 @@ fn list<'a, T>(
     (items, after.is_some())
 }
 
-/// A text in double quotes at the front.
+/// Parses a leading double-quoted string.
 fn quoted(rest: &mut &str) -> Option<String> {
     let mut text = String::new();
     let mut letters = rest.strip_prefix('"')?.chars();
@@ -201,12 +198,12 @@ fn steps(path: &str) -> Vec<Step> {
             match quoted(&mut after) {
                 Some(name) => steps.push(Step::Name(name)),
                 None => {
-                    let end = inside.find(']').expect("queries hold sound paths");
-                    steps.push(Step::Index(inside[..end].parse().expect("an index")));
+                    let end = inside.find(']').expect("generated JSON paths are valid");
+                    steps.push(Step::Index(inside[..end].parse().expect("generated array indexes are valid")));
                     after = &inside[end..];
                 }
             }
-            rest = after.strip_prefix(']').expect("queries hold sound paths");
+            rest = after.strip_prefix(']').expect("generated JSON paths are valid");
         } else {
             rest = rest.strip_prefix('.').unwrap_or(rest);
             let end = rest.find(['.', '[']).unwrap_or(rest.len());
@@ -217,8 +214,8 @@ fn steps(path: &str) -> Vec<Step> {
     steps
 }
 
-/// The pairs of a line in their order, a key without a value with an empty one, and whether the line was read to its
-/// end: strict reading ends at the first pair that is none, otherwise it is skipped.
+/// Parses logfmt pairs in order, and returns whether the whole line was parsed. A bare key gets an empty value. A malformed pair is
+/// skipped, or stops parsing in strict mode.
 pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) {
     let (mut pairs, mut rest) = (Vec::new(), line.trim_start());
     while !rest.is_empty() {
@@ -236,7 +233,7 @@ pub(super) fn logfmt(line: &str, strict: bool) -> (Vec<(String, String)>, bool) 
     (pairs, true)
 }
 
-/// The pair at the front, and what comes after it. `word` is where the first space is.
+/// Parses the leading pair and returns it with the remaining text. `word` is the offset of the first whitespace.
 fn pair(text: &str, word: usize) -> Option<((String, String), &str)> {
     let (key, value) = text[..word].split_once('=').unwrap_or((&text[..word], ""));
     if key.is_empty() || key.contains('"') {

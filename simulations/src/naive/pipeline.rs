@@ -1,4 +1,4 @@
-//! One record on its way through the stages of a query.
+//! Runs one record through the stages of a log pipeline.
 
 use millpond::query::ast::{
     Compare, Convert, Extraction, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr,
@@ -10,24 +10,24 @@ use super::texts::{addresses, bytes, captures, duration, is_within, number, rege
 use super::{Record, Set, fits, is_of, template};
 
 const ERROR: &str = "__error__";
-/// The error of a record whose number could not be read.
+/// The error label value for a failed `unwrap` conversion.
 const UNREADABLE_NUMBER: &str = "SampleExtractionErr";
 
-/// A record and what the stages made of it.
+/// A record's state in the pipeline.
 pub(super) struct Entry<'a> {
     record: &'a Record,
-    /// The line as it is now.
+    /// The current line.
     pub(super) line: String,
-    /// Labels of the stream and of the record: an extracted label of such a name becomes another.
+    /// Stream labels and structured metadata. An extracted label with one of these names gets the suffix `_extracted`.
     stored: Set,
-    /// All labels as they are now; empty ones too.
+    /// The current labels, including empty ones.
     labels: Set,
-    /// Names that were extracted or written.
+    /// Names of the labels that stages have extracted or set.
     written: Vec<String>,
 }
 
 impl<'a> Entry<'a> {
-    /// The record as the pipeline leaves it; `None` where it is not of the streams or is filtered out.
+    /// Runs the query on a record. Returns `None` if the selector does not match or a stage filters it out.
     pub(super) fn select(record: &'a Record, logs: &LogExpr) -> Option<Self> {
         if !is_of(record, logs) {
             return None;
@@ -43,12 +43,12 @@ impl<'a> Entry<'a> {
         logs.stages.iter().all(|stage| entry.pass(stage)).then_some(entry)
     }
 
-    /// Its labels without the empty ones.
+    /// Returns the non-empty labels.
     pub(super) fn labels(&self) -> Set {
         self.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(n, v)| (n.clone(), v.clone())).collect()
     }
 
-    /// Whether something went wrong and was not dropped.
+    /// Returns true if the `__error__` label is set.
     pub(super) fn has_error(&self) -> bool {
         self.get(ERROR).is_some()
     }
@@ -57,12 +57,12 @@ impl<'a> Entry<'a> {
         self.get(ERROR) == Some(UNREADABLE_NUMBER)
     }
 
-    /// Whether a label is there, though it may be empty.
+    /// Returns true if the label exists, even with an empty value.
     pub(super) fn has(&self, name: &str) -> bool {
         self.labels.contains_key(name)
     }
 
-    /// Silent: an empty label is an absent one, as in Prometheus.
+    /// Undocumented: an empty label counts as absent, as in Prometheus.
     fn get(&self, name: &str) -> Option<&str> {
         self.labels.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
@@ -71,7 +71,7 @@ impl<'a> Entry<'a> {
         self.get(name).unwrap_or("")
     }
 
-    /// Silent: of several errors the last one stands.
+    /// Undocumented: if there are several errors, the last one wins.
     fn fail(&mut self, error: &str) {
         self.labels.insert(ERROR.to_owned(), error.to_owned());
     }
@@ -81,7 +81,7 @@ impl<'a> Entry<'a> {
         self.labels.insert(name.to_owned(), value);
     }
 
-    /// A label that a parser found: the first of a name stands, and none takes the place of one that was stored.
+    /// Adds a label found by a parser. The first value for a name wins, and stored labels are never overwritten.
     fn extract(&mut self, name: &str, value: String) {
         let mut name = plain(name);
         if self.stored.contains_key(&name) {
@@ -125,7 +125,7 @@ impl<'a> Entry<'a> {
                 Some(json) => json.properties().into_iter().for_each(|(name, value)| self.extract(&name, value)),
             };
         }
-        // Silent: what stands before a break is found, and the first path that leads to nothing before it is an error.
+        // Undocumented: in truncated JSON, paths before the error are still found, and the first path that is not found is an error.
         let Some(json) = Json::begun(&line).filter(|json| json.is_object() || json.is_list()) else {
             return self.fail("JSONParserErr");
         };
@@ -168,7 +168,7 @@ impl<'a> Entry<'a> {
         let line = self.line.clone();
         let Some(json) = Json::parse(&line).filter(Json::is_object) else { return self.fail("JSONParserErr") };
         let texts = json.texts();
-        // Silent: a line without an entry was not packed, and keeps what it says to itself.
+        // Undocumented: a line without `_entry` is not a packed line, so no labels are extracted.
         if texts.iter().all(|(name, _)| name != "_entry") {
             return;
         }
@@ -199,14 +199,14 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// A value that cannot be converted lets the record pass, with an error.
+    /// Compares a label with a typed value. If the label cannot be converted, the record passes with an error.
     fn compare<T: PartialOrd>(&mut self, name: &str, op: Compare, value: T, read: impl Fn(&str) -> Option<T>) -> bool {
-        // `__error__` is only compared as a text.
+        // `__error__` can only be compared as a string.
         let Some(text) = self.get(name).filter(|_| name != ERROR) else { return false };
         match read(text) {
             Some(found) => holds(op, found.partial_cmp(&value)),
             None => {
-                // Silent: what a filter cannot read says less than what went wrong before it.
+                // Undocumented: a label filter error does not replace an earlier error.
                 if !self.has_error() {
                     self.fail("LabelFilterErr");
                 }
@@ -217,14 +217,14 @@ impl<'a> Entry<'a> {
 
     pub(super) fn passes(&mut self, filter: &LabelFilter) -> bool {
         match filter {
-            // Silent: an empty expression keeps everything, as in Loki itself.
+            // Undocumented: an empty regular expression matches everything, as in Loki.
             LabelFilter::Text(Matcher { op: MatchOp::Matches, value, .. }) if value.is_empty() => true,
             LabelFilter::Text(matcher) => fits(matcher, self.text(&matcher.name)),
             LabelFilter::Number { name, op, value } => self.compare(name, *op, *value, number),
             LabelFilter::Duration { name, op, value } => self.compare(name, *op, *value, duration),
             LabelFilter::Bytes { name, op, value } => self.compare(name, *op, *value, bytes),
             LabelFilter::Ip { name, negative, range } => {
-                // Silent: an address may stand anywhere in the value, and an absent label passes neither way.
+                // Undocumented: the address may appear anywhere in the value, and an absent label fails both `=` and `!=`.
                 self.has_error()
                     || self.get(name).is_some_and(|text| {
                         addresses(text).into_iter().any(|address| is_within(range, address)) != *negative
@@ -235,8 +235,10 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// The number of the record, whose label goes unless a group asks for it; `None` where it has none, or a filter leaves it out.
-    /// Silent: the filters after it still see the label.
+    /// Returns the unwrapped value, and removes its label unless the grouping needs it (`stays`). Returns `None` if the label is absent or
+    /// a filter rejects the record.
+    ///
+    /// Undocumented: the filters after `unwrap` still see the label.
     pub(super) fn unwrap(&mut self, unwrap: &Unwrap, stays: bool) -> Option<f64> {
         let text = self.get(&unwrap.label)?.to_owned();
         let value = match unwrap.convert {
@@ -255,7 +257,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// A name as a label may have it.
+/// Converts a name to a valid label name.
 fn plain(name: &str) -> String {
     let fit = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '_' };
     let first = if name.starts_with(|letter: char| letter.is_ascii_digit()) { "_" } else { "" };
@@ -269,7 +271,7 @@ fn chosen(choice: &LabelChoice, name: &str, value: &str) -> bool {
     }
 }
 
-/// Whether a comparison holds; of numbers that are none only `!=` does.
+/// Evaluates a comparison. Only `!=` is true for NaN.
 pub(super) fn holds(op: Compare, order: Option<std::cmp::Ordering>) -> bool {
     match op {
         Compare::Equal => order.is_some_and(std::cmp::Ordering::is_eq),
@@ -286,7 +288,7 @@ fn passes(filter: &LineFilter, line: &str) -> bool {
         (Needle::Ip(range), _) => addresses(line).into_iter().any(|address| is_within(range, address)),
         (Needle::Text(text), FilterOp::Contains | FilterOp::NotContains) => line.contains(text.as_str()),
         (Needle::Text(text), FilterOp::Matches | FilterOp::NotMatches) => regex(text).is_match(line),
-        // Silent: `<_>` stands for at least one character, and what is no `<_>` at an end stands there.
+        // Undocumented: `<_>` matches at least one character, and the pattern is anchored at both ends.
         (Needle::Text(text), FilterOp::Pattern | FilterOp::NotPattern) => {
             let literals: Vec<String> = text.split("<_>").map(::regex::escape).collect();
             regex(&format!("(?s)^{}$", literals.join(".+"))).is_match(line)

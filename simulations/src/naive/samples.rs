@@ -1,4 +1,4 @@
-//! A window's samples and what a range aggregation makes of them.
+//! Extracts samples from records and evaluates range aggregations over them.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +7,19 @@ use millpond::query::ast::{Grouping, MatchOp, RangeExpr, RangeOp};
 use super::pipeline::Entry;
 use super::{Failure, Record, Set};
 
-/// One record as a range aggregation takes it.
+/// One record as input to a range aggregation.
 pub(super) struct Sample {
     timestamp: i64,
     place: (u32, u64),
     series: Set,
-    /// The unwrapped number, or one.
+    /// The unwrapped value, or 1 without `unwrap`.
     value: f64,
     bytes: f64,
     failed: bool,
 }
 
-/// Every record that passes, in the order of time. An error counts unless all labels that groups ask for are there and the number was read.
+/// Returns a sample for every matching record, sorted by time. A pipeline error is ignored only if all grouping labels are present and the
+/// value was converted successfully.
 pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Grouping>) -> Vec<Sample> {
     let asked = match groups {
         _ if range.op == RangeOp::AbsentOverTime => Some(Vec::new()),
@@ -48,7 +49,7 @@ pub(super) fn samples(records: &[&Record], range: &RangeExpr, groups: Option<&Gr
     samples
 }
 
-/// The labels that tell a group apart.
+/// Returns the labels that identify a series' group.
 pub(super) fn grouped(grouping: &Grouping, labels: &Set) -> Set {
     let mut labels = labels.clone();
     match grouping {
@@ -58,7 +59,7 @@ pub(super) fn grouped(grouping: &Grouping, labels: &Set) -> Set {
     labels
 }
 
-/// The series at one time.
+/// Evaluates a range aggregation at one point in time.
 pub(super) fn ranged(range: &RangeExpr, samples: &[Sample], time: i64) -> Result<Vec<(Set, f64)>, Failure> {
     let end = time - range.offset;
     let window = (end - range.window, end);
@@ -76,7 +77,7 @@ pub(super) fn ranged(range: &RangeExpr, samples: &[Sample], time: i64) -> Result
     Ok(series.into_iter().filter_map(value).collect())
 }
 
-/// What the selector says of every stream it would have found, as in Prometheus: a name that comes once, with `=`.
+/// Returns the labels of an `absent_over_time` result. As in Prometheus, these are the `=` matchers whose name appears only once.
 fn absent(range: &RangeExpr) -> Set {
     let matchers = &range.logs.matchers;
     let once = matchers.iter().filter(|one| matchers.iter().filter(|other| other.name == one.name).count() == 1);
@@ -84,7 +85,7 @@ fn absent(range: &RangeExpr) -> Set {
     equal.map(|matcher| (matcher.name.clone(), matcher.value.clone())).collect()
 }
 
-/// The number of a series with at least one sample in the window.
+/// Aggregates the samples of one series. `inside` must not be empty.
 fn value(range: &RangeExpr, inside: &[&Sample], window: (i64, i64)) -> Option<f64> {
     let seconds = range.window as f64 / 1e9;
     let values: Vec<f64> = inside.iter().map(|sample| sample.value).collect();
@@ -96,7 +97,7 @@ fn value(range: &RangeExpr, inside: &[&Sample], window: (i64, i64)) -> Option<f6
     };
     Some(match range.op {
         RangeOp::CountOverTime => count,
-        // Of the records themselves each counts one.
+        // Without `unwrap`, each record has the value 1.
         RangeOp::Rate => sum / seconds,
         RangeOp::RateCounter => counter(inside, window) / seconds,
         RangeOp::BytesOverTime => bytes,
@@ -109,12 +110,12 @@ fn value(range: &RangeExpr, inside: &[&Sample], window: (i64, i64)) -> Option<f6
         RangeOp::LastOverTime => values[values.len() - 1],
         RangeOp::StddevOverTime => variance().sqrt(),
         RangeOp::StdvarOverTime => variance(),
-        RangeOp::QuantileOverTime => quantile(range.parameter.expect("a quantile has one"), &values),
+        RangeOp::QuantileOverTime => quantile(range.parameter.expect("quantile_over_time has a parameter"), &values),
         RangeOp::AbsentOverTime => return None,
     })
 }
 
-/// Between the two nearest ranks, in proportion.
+/// Returns a quantile, interpolating linearly between the two nearest ranks.
 fn quantile(share: f64, values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -127,9 +128,10 @@ fn quantile(share: f64, values: &[f64]) -> f64 {
     sorted[below] * (1.0 - weight) + sorted[above] * weight
 }
 
-/// The increase of a counter over the window, as `rate` of Prometheus has it: what lies between the samples is carried on
-/// to the ends of the window, by half a distance between two of them where an end is further away than a sample would
-/// be, and never below zero. A counter that falls has begun anew. One sample has not risen.
+/// Returns a counter's increase over the window, like Prometheus's `rate`.
+///
+/// The increase is extrapolated to the window's edges, but only by half a sample interval if an edge is far from the nearest sample, and
+/// never below a counter value of zero. A decrease is a counter reset. A single sample gives zero.
 fn counter(inside: &[&Sample], (start, end): (i64, i64)) -> f64 {
     let (first, last) = (inside[0], inside[inside.len() - 1]);
     let seconds = |from: i64, to: i64| (to - from) as f64 / 1e9;

@@ -1,6 +1,6 @@
-//! Go's `text/template` as `line_format` and `label_format` use it, with the functions that Loki documents.
+//! Go's `text/template` as used by `line_format` and `label_format`, with the functions that Loki documents.
 //!
-//! Sources: the page of Loki's template functions, and the packages `text/template`, `fmt`, `time` and `strings`.
+//! Sources: Loki's template function documentation, and the Go packages `text/template`, `fmt`, `time` and `strings`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::texts::{self, regex};
 
 mod dates;
 
-/// What the template makes of a line; `None` where it cannot be carried out.
+/// Renders a template for a record. Returns `None` if parsing or execution fails.
 pub(super) fn render(text: &str, line: &str, timestamp: i64, labels: &Set) -> Option<String> {
     let tokens = tokens(text)?;
     let (nodes, end) = Parser { tokens: &tokens }.nodes()?;
@@ -29,7 +29,7 @@ enum Value {
     Bool(bool),
     Time(i64),
     Json(Json),
-    /// What `.` is at first.
+    /// The initial value of `.`: the record's labels.
     Labels,
 }
 
@@ -43,7 +43,7 @@ impl Value {
         }
     }
 
-    /// As `%v` writes it.
+    /// Formats the value like Go's `%v`.
     fn text(&self) -> String {
         match self {
             Self::Text(text) => text.clone(),
@@ -78,7 +78,7 @@ impl Value {
         }
     }
 
-    /// What is no number is zero.
+    /// Converts the value to a float. Non-numeric values become zero.
     fn float(&self) -> f64 {
         match self {
             Self::Int(int) => *int as f64,
@@ -99,7 +99,7 @@ impl Value {
     }
 }
 
-/// `%v` of a float: with an exponent below 1e-4 and from 1e6 on.
+/// Formats a float like Go's `%v`, which uses an exponent below 1e-4 and from 1e6 upwards.
 fn shortest(float: f64) -> String {
     if float.is_nan() {
         return "NaN".to_owned();
@@ -108,8 +108,8 @@ fn shortest(float: f64) -> String {
         return (if float > 0.0 { "+Inf" } else { "-Inf" }).to_owned();
     }
     let text = format!("{float:e}");
-    let (digits, exponent) = text.split_once('e').expect("it was asked for");
-    let exponent: i32 = exponent.parse().expect("it was written");
+    let (digits, exponent) = text.split_once('e').expect("exponent notation contains an e");
+    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     if (-4..6).contains(&exponent) {
         return float.to_string();
     }
@@ -118,11 +118,11 @@ fn shortest(float: f64) -> String {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Token {
-    /// What stands outside of actions.
+    /// Literal text outside of actions.
     Outside(String),
     Text(String),
     Number(String),
-    /// A word, `.a.b`, `$a.b`, or a sign.
+    /// An identifier, `.a.b`, `$a.b`, or punctuation.
     Word(String),
     /// The end of an action.
     End,
@@ -182,7 +182,7 @@ enum Node {
     Range(Pipe, Vec<Node>, Vec<Node>),
 }
 
-/// Commands, each of which is given what the one before it made, and the variables that the last is put into.
+/// A template pipeline. Each command receives the previous one's result, and the last result is assigned to the variables.
 struct Pipe {
     variables: Vec<String>,
     commands: Vec<Vec<Operand>>,
@@ -190,9 +190,9 @@ struct Pipe {
 
 enum Operand {
     Value(Value),
-    /// The fields of `.`.
+    /// A field path on `.`.
     Dot(Vec<String>),
-    /// The fields of a variable.
+    /// A field path on a variable.
     Variable(String, Vec<String>),
     Function(String),
     Pipe(Pipe, Vec<String>),
@@ -217,7 +217,7 @@ impl Parser<'_> {
         is_next
     }
 
-    /// Up to the end of the text, or to an `end` or `else`, which it names.
+    /// Parses nodes up to the end of the text, or up to an `end` or `else`, which is returned too.
     fn nodes(&mut self) -> Option<(Vec<Node>, Option<&'static str>)> {
         let mut nodes = Vec::new();
         loop {
@@ -253,7 +253,7 @@ impl Parser<'_> {
                 self.next();
                 (otherwise, end) = self.nodes()?;
             } else {
-                // `else if` holds the rest, up to the one `end` of both.
+                // An `else if` is a nested action that shares the outer `end`.
                 otherwise.push(self.action()?);
                 end = Some("end");
             }
@@ -450,7 +450,7 @@ impl Run<'_> {
         match (name, arguments) {
             ("__line__", []) => Some(Value::Text(self.line.to_owned())),
             ("__timestamp__", []) => Some(Value::Time(self.timestamp)),
-            // Any time will do: a query that prints it has no one answer.
+            // Any time works here, because a query that prints `now` has no deterministic result.
             ("now", []) => Some(Value::Time(self.timestamp)),
             _ => logic(name, arguments)
                 .or_else(|| texts_of(name, arguments))
@@ -460,7 +460,7 @@ impl Run<'_> {
     }
 }
 
-/// What Go's templates know by themselves.
+/// Calls one of Go's built-in template functions.
 fn logic(name: &str, arguments: &[Value]) -> Option<Value> {
     let bool = |bool| Some(Value::Bool(bool));
     let order = |a: &Value, b: &Value| match (a, b) {
@@ -542,7 +542,7 @@ fn printf(format: &str, arguments: &[Value]) -> Option<String> {
     arguments.next().is_none().then_some(text)
 }
 
-/// Functions over texts. A count or a place may be written as a number alone; all else is taken as text.
+/// Calls a string function. Counts and positions must be integers. All other arguments are converted to strings.
 fn texts_of(name: &str, arguments: &[Value]) -> Option<Value> {
     let strings: Vec<String> = arguments.iter().map(Value::text).collect();
     let words: Vec<&str> = strings.iter().map(String::as_str).collect();

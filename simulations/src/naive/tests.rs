@@ -1,20 +1,20 @@
-//! The examples of Loki's documentation.
+//! Tests the reference evaluator against the examples in Loki's documentation.
 
 use millpond::query::ast::Expr;
 use millpond::query::parser;
 
 use super::*;
 
-/// The labels and the line that a record with this line is left with; `None` where it is left out.
+/// Runs a pipeline on a line. Returns the resulting labels and line, or `None` if it is filtered out.
 fn run(line: &str, pipeline: &str) -> Option<(Set, String)> {
-    let Expr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else { panic!("logs") };
+    let Expr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else { panic!("expected a log query") };
     let labels = Set::from([("job".to_owned(), "varlogs".to_owned())]);
     let record =
         Record { timestamp: 1_679_577_215_123_456_789, place: (0, 0), labels, metadata: vec![], line: line.to_owned() };
     Entry::select(&record, &logs).map(|entry| (entry.labels(), entry.line))
 }
 
-/// The labels beside the stream's, as `name=value`.
+/// Returns the labels that the pipeline adds, as `name=value`.
 fn labels(line: &str, pipeline: &str) -> Vec<String> {
     let (labels, _) = run(line, pipeline).unwrap();
     labels.iter().filter(|(name, _)| *name != "job").map(|(name, value)| format!("{name}={value}")).collect()
@@ -25,7 +25,7 @@ const DOCUMENT: &str = r#"{"protocol": "HTTP/2.0", "servers": ["129.0.1.1","10.2
 const NGINX: &str = r#"0.191.12.2 - - [10/Jun/2021:09:14:29 +0000] "GET /api/plugins/versioncheck HTTP/1.1" 200 2 "-" "Go-http-client/2.0" "13.76.247.102, 34.120.177.193" "TLSv1.2" "US" """#;
 
 #[test]
-fn parsers_find_what_the_documentation_says() {
+fn parsers_match_the_documented_examples() {
     let json = [
         "protocol=HTTP/2.0",
         "request_headers_Accept=*/*",
@@ -66,7 +66,7 @@ fn parsers_find_what_the_documentation_says() {
 }
 
 #[test]
-fn labels_are_kept_and_dropped_as_the_documentation_says() {
+fn keep_and_drop_match_the_documented_examples() {
     let some = r#"{"app": "some-api-service", "level": "info", "method": "GET", "path": "/", "host": "grafana.net"}"#;
     let other = some.replace("some-api-service", "other-service").replace("GET", "POST");
     let drop = "| json | drop level, path, app=~\"some-api.*\"";
@@ -80,7 +80,7 @@ fn labels_are_kept_and_dropped_as_the_documentation_says() {
 }
 
 #[test]
-fn label_filters_read_numbers_durations_bytes_and_addresses() {
+fn label_filters_compare_numbers_durations_bytes_and_addresses() {
     let line = "took=1m30s size=1.5KiB n=4.5 bad=soon addr=192.168.4.2";
     for passes in [
         "took > 1m",
@@ -106,7 +106,7 @@ fn label_filters_read_numbers_durations_bytes_and_addresses() {
 }
 
 #[test]
-fn templates_write_what_the_documentation_says() {
+fn templates_match_the_documented_examples() {
     for (template, written) in [
         ("{{ alignLeft 5 \"hello world\"}}", "hello"),
         ("{{ alignLeft 5 \"hi\"}}|", "hi   |"),

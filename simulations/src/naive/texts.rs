@@ -1,4 +1,4 @@
-//! What is written as text: numbers, durations, bytes and addresses, regular expressions and patterns with captures.
+//! Text parsing for the reference evaluator: numbers, durations, byte sizes, IP addresses, regular expressions and patterns.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use regex::Regex;
 
 thread_local! {
-    /// What was compiled before: a query asks for the same again with every record.
+    /// Cache of compiled regular expressions, since a query uses the same ones for every record.
     static COMPILED: RefCell<BTreeMap<String, Regex>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Expressions that are remembered.
+/// Maximum number of cached regular expressions.
 const COMPILED_MAX: usize = 500;
 
-/// An expression in RE2's syntax, where Perl classes and word boundaries are ASCII.
+/// Compiles a regular expression with RE2 semantics, where Perl classes and word boundaries are ASCII-only.
 pub(super) fn regex(text: &str) -> Regex {
     COMPILED.with_borrow_mut(|compiled| {
         if compiled.len() >= COMPILED_MAX {
@@ -43,17 +43,17 @@ fn compile(text: &str) -> Regex {
             other => written.extend(['\\'].into_iter().chain(other)),
         }
     }
-    Regex::new(&written).expect("queries hold sound expressions")
+    Regex::new(&written).expect("generated regular expressions are valid")
 }
 
-/// As `strconv.ParseFloat` reads decimal numbers.
+/// Parses a decimal number like Go's `strconv.ParseFloat`.
 pub(super) fn number(text: &str) -> Option<f64> {
     let value: f64 = text.parse().ok()?;
     let spelled = text.to_ascii_lowercase().contains("inf");
     (value.is_finite() || value.is_nan() || spelled).then_some(value)
 }
 
-/// Nanoseconds, as `time.ParseDuration` reads them.
+/// Parses a duration to nanoseconds like Go's `time.ParseDuration`.
 pub(super) fn duration(text: &str) -> Option<i64> {
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1, rest),
@@ -90,7 +90,7 @@ pub(super) fn duration(text: &str) -> Option<i64> {
     }
 }
 
-/// Bytes as go-humanize reads them: KB is 1,000 and KiB is 1,024, in any case and with a space between or none.
+/// Parses a byte size like go-humanize: KB is 1,000 and KiB is 1,024. Units are case-insensitive and may follow a space.
 pub(super) fn bytes(text: &str) -> Option<u64> {
     let end = text.find(|letter: char| !letter.is_ascii_digit() && !".,".contains(letter)).unwrap_or(text.len());
     let value: f64 = text[..end].replace(',', "").parse().ok()?;
@@ -100,13 +100,13 @@ pub(super) fn bytes(text: &str) -> Option<u64> {
         _ => (unit.strip_suffix('b').unwrap_or(&unit), 1000.0),
     };
     let power = ["", "k", "m", "g", "t", "p", "e"].iter().position(|known| *known == prefix)?;
-    let value = value * thousand.powi(i32::try_from(power).expect("one of seven"));
+    let value = value * thousand.powi(i32::try_from(power).expect("there are only seven prefixes"));
     (value < u64::MAX as f64).then_some(value as u64)
 }
 
-/// Whether an address lies in `address`, `first-last` or `network/bits`.
+/// Returns true if an address is in a range written as `address`, `first-last` or `network/bits`.
 pub(super) fn is_within(range: &str, address: IpAddr) -> bool {
-    let parse = |text: &str| text.parse::<IpAddr>().expect("queries hold sound addresses");
+    let parse = |text: &str| text.parse::<IpAddr>().expect("generated addresses are valid");
     let number = |address: IpAddr| match address {
         IpAddr::V4(v4) => (u128::from(u32::from(v4)), 32),
         IpAddr::V6(v6) => (u128::from(v6), 128),
@@ -118,21 +118,21 @@ pub(super) fn is_within(range: &str, address: IpAddr) -> bool {
     }
     let (base, bits) = range.split_once('/').unwrap_or((range, ""));
     let (base, of) = number(parse(base));
-    let bits: u32 = if bits.is_empty() { of } else { bits.parse().expect("a number of bits") };
+    let bits: u32 = if bits.is_empty() { of } else { bits.parse().expect("generated prefix lengths are valid") };
     let host = of - bits;
     of == width && base.checked_shr(host) == value.checked_shr(host)
 }
 
-/// The addresses of a line: runs of letters an address may have that are one as a whole.
+/// Returns the IP addresses in a line: the maximal runs of address characters that parse as an address.
 pub(super) fn addresses(line: &str) -> Vec<IpAddr> {
     let runs = line.split(|letter: char| !letter.is_ascii_hexdigit() && !".:".contains(letter));
     runs.filter_map(|run| run.trim_end_matches(['.', ':']).parse().ok()).collect()
 }
 
-/// A part of a pattern.
+/// An element of a `pattern` expression.
 enum Part {
     Literal(String),
-    /// Its name; `_` has none.
+    /// A capture and its name. `<_>` has none.
     Capture(Option<String>),
 }
 
@@ -153,7 +153,7 @@ fn parts(pattern: &str) -> Vec<Part> {
     parts
 }
 
-/// What a pattern captures, from the beginning of the line on, up to the first capture that is not matched.
+/// Matches a pattern from the start of the line, and returns the captures up to the first mismatch.
 pub(super) fn captures(pattern: &str, line: &str) -> Vec<(String, String)> {
     let (mut found, mut rest) = (Vec::new(), line);
     let mut parts = parts(pattern).into_iter().peekable();
@@ -168,7 +168,7 @@ pub(super) fn captures(pattern: &str, line: &str) -> Vec<(String, String)> {
                     Some(Part::Literal(next)) => rest.find(next.as_str()),
                     Some(Part::Capture(_)) | None => None,
                 };
-                // Silent: a capture whose end is missing goes on to the end of the line.
+                // Undocumented: if the literal after a capture is missing, the capture extends to the end of the line.
                 let (value, after) = rest.split_at(next.unwrap_or(rest.len()));
                 found.extend(name.map(|name| (name, value.to_owned())));
                 rest = after;

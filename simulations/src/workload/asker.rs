@@ -1,5 +1,4 @@
-//! Who asks in LogQL: a client while faults run, and whoever looks when all is quiet. What is asked is drawn in `asking`, and
-//! judged there.
+//! Sends random LogQL queries, both during faults and after convergence. `asking` generates the queries and checks the responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,23 +20,23 @@ use crate::history::Held;
 use crate::naive::Record;
 use crate::node::{Fate, Node};
 
-/// Between two attempts at rest, and how many there are for one question.
+/// Retry delay and maximum attempts for a query after convergence.
 const AGAIN: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: usize = 20;
 
-/// Of what is wrong with an answer, so much is told.
+/// Maximum length of a mismatch description.
 const WRONG_CHARS_MAX: usize = 2_000;
 
-/// What became of a question.
+/// The result of sending a query.
 enum Outcome {
     Answered(Heard),
-    /// It has no answer, for this reason.
+    /// The query was rejected permanently, with the reason.
     Refused(String),
-    /// It may have one another time.
+    /// The query failed temporarily, with the coverage counter to increment.
     Failed(&'static str),
 }
 
-/// Asks while faults run.
+/// The client that sends queries during faults.
 pub(super) struct Asker {
     workload: Arc<Workload>,
     knobs: Asking,
@@ -63,7 +62,7 @@ impl Asker {
         let ground = Ground { knobs: &workload.knobs, from: EPOCH, to: now, anchor, placed: false };
         let question = asking::question(dice, ground);
         let node = dice.pick(&workload.nodes_on()).clone();
-        workload.observed.trace.line(format_args!("n{} is asked {question}", node.id));
+        workload.observed.trace.line(format_args!("n{} receives query {question}", node.id));
         let (began, asked) = (workload.book().tick(), workload.history().begin_query());
         match ask(&node, &question).await {
             Outcome::Failed(rare) => workload.observed.saw(rare),
@@ -95,7 +94,7 @@ async fn ask(node: &Node, question: &Question) -> Outcome {
         None => Outcome::Failed("query unanswered"),
         Some(answer) if answer.status.is_success() => match asking::heard(question, &answer.body) {
             Some(heard) => Outcome::Answered(heard),
-            None => Outcome::Refused(format!("no answer can be read: {}", String::from_utf8_lossy(&answer.body))),
+            None => Outcome::Refused(format!("cannot parse the response: {}", String::from_utf8_lossy(&answer.body))),
         },
         Some(answer) if answer.status == StatusCode::GATEWAY_TIMEOUT => Outcome::Failed("query out of time"),
         Some(answer) if answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS => {
@@ -105,7 +104,7 @@ async fn ask(node: &Node, question: &Question) -> Outcome {
     }
 }
 
-/// The records that a question looks at, and which of them were stored before it was asked.
+/// Returns the records in a query's time range, and whether each was acknowledged before the query started.
 fn known<'a>(book: &'a Book, question: &Question, began: Moment) -> Known<'a> {
     let (from, to) = asking::looks_at(question, EPOCH);
     let records = if from < to { book.between(from, to, began).collect() } else { Vec::new() };
@@ -113,7 +112,7 @@ fn known<'a>(book: &'a Book, question: &Question, began: Moment) -> Known<'a> {
 }
 
 impl Workload {
-    /// Judges an answer while records are still sent.
+    /// Checks a response while writes are still in progress.
     fn judged(&self, question: &Question, heard: Result<&Heard, &str>, began: Moment) -> Option<Judged> {
         let judged = {
             let book = self.book();
@@ -135,13 +134,13 @@ impl Workload {
             }
             Err(wrong) => {
                 let wrong: String = wrong.chars().take(WRONG_CHARS_MAX).collect();
-                self.observed.violation(format_args!("answer: to {question}: {wrong}"));
+                self.observed.violation(format_args!("answer: wrong response to {question}: {wrong}"));
                 None
             }
         }
     }
 
-    /// Asks when all is quiet and every shard was read. Answers must be those of the naive evaluator over what was read.
+    /// Sends queries after convergence. The responses must match the reference evaluator on the final shard contents.
     pub(crate) async fn ask_at_rest(
         &self,
         nodes: &[Arc<Node>],
@@ -176,7 +175,7 @@ impl Workload {
         let mut why = "";
         for _ in 0..ATTEMPTS_MAX {
             let node = dice.pick(nodes);
-            self.observed.trace.line(format_args!("n{} is asked at rest {question}", node.id));
+            self.observed.trace.line(format_args!("n{} receives query after convergence {question}", node.id));
             let judged = match ask(node, question).await {
                 Outcome::Failed(rare) => {
                     why = rare;
@@ -189,6 +188,6 @@ impl Workload {
             self.told(question, judged, "answer compared at rest");
             return;
         }
-        self.observed.violation(format_args!("answer: there is none to {question} when all is quiet: {why}"));
+        self.observed.violation(format_args!("answer: {question} still fails after convergence: {why}"));
     }
 }

@@ -1,15 +1,14 @@
-//! Every record that clients sent, and when each was known to be stored: what the naive evaluator goes by. It does not
-//! know which shard took a record.
+//! Records everything that clients sent, and when it was acknowledged. This is the reference evaluator's input during faults.
 
 use std::collections::BTreeSet;
 
 use crate::naive::Record;
 
-/// A moment: how many things the book had been told.
+/// A logical timestamp that orders acknowledgements and queries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Moment(u64);
 
-/// All records of a run, by id. A record's place is shard zero and its id, until somebody reads where it is.
+/// All sent records, by id. Each record's `place` is shard zero and its id, because the real shard and offset are unknown here.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     now: Moment,
@@ -18,15 +17,15 @@ pub(super) struct Book {
 }
 
 impl Book {
-    /// A record is sent. Ids come in their order, from zero on.
+    /// Adds a sent record. Ids must be consecutive, starting at zero.
     pub(super) fn sent(&mut self, record: Record) {
         let id = record.place.1;
-        assert_eq!(id, self.records.len() as u64, "ids come in their order");
+        assert_eq!(id, self.records.len() as u64, "record ids must be consecutive");
         self.by_time.insert((record.timestamp, id));
         self.records.push((record, None));
     }
 
-    /// A record was answered as stored.
+    /// Marks a record as acknowledged.
     pub(super) fn stored(&mut self, id: u64) {
         let now = self.tick();
         if let Some((_, stored)) = usize::try_from(id).ok().and_then(|at| self.records.get_mut(at)) {
@@ -34,31 +33,29 @@ impl Book {
         }
     }
 
-    /// A moment after all that the book was told.
+    /// Advances the logical clock and returns the new time.
     pub(super) fn tick(&mut self) -> Moment {
         self.now.0 += 1;
         self.now
     }
 
-    /// A record.
     pub(super) fn record(&self, id: u64) -> Option<&Record> {
         usize::try_from(id).ok().and_then(|at| self.records.get(at)).map(|(record, _)| record)
     }
 
-    /// How many there are.
     pub(super) fn count(&self) -> u64 {
         self.records.len() as u64
     }
 
-    /// All, by id.
+    /// Returns all records in id order.
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.iter().map(|(record, _)| record)
     }
 
-    /// The records with times in [from, to), by time, and of each whether it was stored before a moment.
+    /// Returns the records with timestamps in `[from, to)` in time order, and whether each was acknowledged before `before`.
     pub(super) fn between(&self, from: i64, to: i64, before: Moment) -> impl Iterator<Item = (&Record, bool)> {
         self.by_time.range((from, 0)..(to, 0)).map(move |(_, id)| {
-            let (record, stored) = &self.records[usize::try_from(*id).expect("an index")];
+            let (record, stored) = &self.records[usize::try_from(*id).expect("an id is a valid index")];
             (record, stored.is_some_and(|at| at < before))
         })
     }

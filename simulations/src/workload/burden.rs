@@ -1,5 +1,5 @@
-//! Clients that are a burden: they begin a request and stall, or ask for much and leave before they have read it. Nothing of theirs is
-//! ever stored, and nobody else may notice them.
+//! Slow clients, which stall in the middle of a request, or send an expensive query and disconnect before reading the response. They never
+//! store anything, and must not affect other clients.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::client::escape;
 use crate::draw::Dice;
 use crate::node::Up;
 
-/// What is asked for by who does not read it: everything, one way or another.
+/// Expensive queries that read all records.
 const HEAVY: [&str; 4] = [
     "{app=\"sim\"}",
     "{app=\"sim\"} | regexp `(?P<a>.*?)(?P<b>[0-9]+)(?P<c>.*)` | b != \"\"",
@@ -27,7 +27,7 @@ const HEAVY: [&str; 4] = [
     "quantile_over_time(0.9, {app=\"sim\"} | regexp `(?P<n>[0-9]+)` | unwrap n [1h]) by (client)",
 ];
 
-/// Stalls and leaves, in turn with pauses.
+/// A client that sends stalled or abandoned requests, with pauses in between.
 pub(super) struct Burdener {
     workload: Arc<Workload>,
     knobs: Burden,
@@ -56,7 +56,7 @@ impl Burdener {
     }
 }
 
-/// Sends a request, reads so many pieces of its answer, and leaves after a while whatever there is.
+/// Sends a request, reads `pieces` frames of the response, and then stalls. Disconnects after the timeout.
 async fn bear(up: &Up, request: Request<Body>, pieces: u64, patience: Duration) {
     let reading = async {
         let mut answer = up.entrance.serve(request, &Whence::default()).await;
@@ -65,14 +65,14 @@ async fn bear(up: &Up, request: Request<Body>, pieces: u64, patience: Duration) 
                 return;
             }
         }
-        // It reads no further, and holds on to what it has.
+        // Stop reading, but keep the response open.
         std::future::pending().await
     };
-    // Whoever leaves needs no outcome.
+    // The outcome does not matter.
     let _ = timeout(patience, reading).await;
 }
 
-/// A push whose body never ends.
+/// Returns a push request whose body never ends.
 fn stalled(dice: &mut Dice) -> Request<Body> {
     let mut begun = br#"{"streams":[{"stream":{"app":"never"},"values":[["1",""#.to_vec();
     begun.resize(begun.len() + usize::try_from(dice.scaled(1, 256 << 10)).expect("small"), b'x');
@@ -82,7 +82,7 @@ fn stalled(dice: &mut Dice) -> Request<Body> {
     request.body(body).expect("a well-formed request")
 }
 
-/// A query whose answer is large, or long in coming.
+/// Returns a query that is slow or has a large response.
 fn heavy(dice: &mut Dice) -> Request<Body> {
     let query: &str = dice.pick::<&str>(&HEAVY);
     let uri = format!("/loki/api/v1/query_range?query={}&{}&limit=5000&step=60s", escape(query), range());

@@ -1,4 +1,5 @@
-//! Writers that speak another protocol than Loki's or the native one. Their labels travel as fields, and the node is told which those are.
+//! Encoding and transport for writers that use a protocol other than Loki's or the native one. Labels are sent as fields, and the node is
+//! told which fields to use as labels.
 
 use std::future::pending;
 
@@ -18,7 +19,7 @@ use crate::node::Node;
 
 const LABELS: [&str; 5] = ["app", "client", "format", "stream", "tier"];
 
-/// Adds to a record what its protocol says of it.
+/// Adds the labels and metadata that the protocol implies to an expected record.
 pub(super) fn complete(dialect: Dialect, record: &mut Record) {
     let under =
         [(Dialect::Elasticsearch, "index"), (Dialect::Forward, "tag")].into_iter().find(|(of, _)| *of == dialect);
@@ -42,23 +43,23 @@ pub(super) fn body(dialect: Dialect, made: &[Made]) -> Bytes {
     dialect.encode(&samples.collect::<Vec<_>>())
 }
 
-/// One attempt. A connection counts as answered when the node has ended it in peace, and for Fluent has acknowledged.
+/// Makes one attempt. A stream connection counts as acknowledged if the node closed it cleanly and, for Fluent, sent an ack.
 pub(super) async fn send(dialect: Dialect, node: &Node, body: Bytes) -> Option<Answer> {
     if let Some((path, media)) = dialect.route() {
         let headers = [("content-type", media), ("x-millpond-labels", &LABELS.join(","))];
         let mut answer = call(node, Method::POST, path, &headers, body).await?;
         if answer.status.is_success() && memchr::memmem::find(&answer.body, b"timestamp").is_some() {
-            // These protocols answer a refused record with a success.
+            // These protocols report a rejected record inside a successful response.
             answer.status = StatusCode::BAD_REQUEST;
         }
-        // A call of gRPC that failed has no message.
+        // A failed gRPC call has an empty body.
         return (dialect != Dialect::OtlpGrpc || !answer.body.is_empty()).then_some(answer);
     }
     let up = node.up()?;
     let framing = if dialect == Dialect::Syslog { Framing::Syslog } else { Framing::Forward };
     let preset = Preset { labels: LABELS.map(str::to_owned).into(), ..Preset::default() };
     let (relay, mut acks) = (Relay::new(up.entrance.intake()?.clone(), framing, SINGLE_TENANT, preset), Vec::new());
-    // A node outside the cluster holds syslog for good. Two such attempts must fit into the time after the last fault.
+    // A non-member blocks a syslog connection forever. Two such attempts must fit in the convergence timeout.
     let serving = tokio::time::timeout(
         millpond::limits::INGEST_DEADLINE,
         stream::serve(&relay, join(&body[..], &mut acks), pending()),

@@ -1,4 +1,4 @@
-//! Clients that follow tails, one after the other: of all records, or of those that a drawn query leaves.
+//! Clients that open one tail after another, either unfiltered or with a random query.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,23 +20,23 @@ use crate::history::Event;
 use crate::naive::{Row, passed, row};
 use crate::node::Node;
 
-/// Records of the history that a tail may open with.
+/// Maximum number of existing records that a tail returns when it opens.
 const TAIL_LIMIT: u32 = 5_000;
 
-/// A tail of some records only.
+/// A filtered tail.
 #[derive(Clone, Debug)]
 pub(super) struct Followed {
     call: Event,
     logs: LogExpr,
 }
 
-/// Follows tails.
+/// A client that runs tails.
 pub(super) struct Follower {
     workload: Arc<Workload>,
     draws: Draws,
-    /// What queries are drawn from; all records are followed where there is nothing.
+    /// The generator for random queries. `None` means unfiltered tails.
     sifting: Option<Dice>,
-    /// Whether the last tail ended before its client was done with it.
+    /// Whether the last tail ended before the client closed it.
     was_cut: bool,
 }
 
@@ -63,7 +63,7 @@ impl Follower {
         };
         match parser::parse(&text) {
             Ok(Expr::Logs(logs)) => logs,
-            Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is a log query"),
+            Ok(Expr::Metric(_)) | Err(_) => panic!("{text} is not a log query"),
         }
     }
 
@@ -81,9 +81,9 @@ impl Follower {
         let deadline = Instant::now() + open_for;
         let was_cut = std::mem::replace(&mut self.was_cut, false);
         let following = async {
-            self.say(&node, "opens a tail");
+            self.say(&node, "is opening a tail");
             let Ok(mut tail) = up.queries.tail(question).await else { return };
-            self.say(&node, "follows a tail");
+            self.say(&node, "opened a tail");
             let Ok(Ok(first)) = timeout_at(deadline, tail.next()).await else { return };
             if first.len() >= TAIL_LIMIT as usize {
                 return;
@@ -124,7 +124,7 @@ impl Follower {
             }
             () = following => false,
         };
-        self.say(&node, "leaves the tail");
+        self.say(&node, "closed the tail");
     }
 
     fn say(&self, node: &Node, what: &str) {
@@ -156,7 +156,7 @@ impl Follower {
 }
 
 impl Workload {
-    /// The id of a record that a tail with stages shows, where it is as they leave it.
+    /// Checks a record from a filtered tail against the reference evaluator, and returns its id if it matches.
     fn judge_shown(&self, logs: &LogExpr, shown: AnswerRecord) -> Option<u64> {
         let (time, _, labels, line): Row = row(shown);
         let id = line::named(&line);
@@ -169,13 +169,13 @@ impl Workload {
             return id;
         }
         self.observed.violation(format_args!(
-            "tail: a tail of {} showed {labels:?} {line:?} at {time}, of which the record sent says {sent:?}",
+            "tail: a tail of {} returned {labels:?} {line:?} at {time}, expected {sent:?}",
             Expr::Logs(logs.clone())
         ));
         None
     }
 
-    /// Tells the history which records each tail with stages had to show.
+    /// Records in the history which records match each filtered tail.
     pub fn settle_tails(&self) {
         let (book, followed) = (self.book(), self.followed());
         for Followed { call, logs } in followed.iter() {

@@ -1,39 +1,37 @@
-//! The lines that clients write: an id, fields that queries read, words, and a checksum of all that, so that no byte can
-//! be served that nobody sent. Half of the streams write logfmt, the others JSON.
+//! The log lines that clients write. Each has an id, fields for queries, filler words and a checksum that detects any corruption. Half of
+//! the streams use logfmt, the others JSON.
 //!
-//! What the fields say depends on the id alone: no random stream moves when a field is added.
+//! Field values depend only on the id, so adding a field does not change any random stream.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::naive::Set;
 
-/// What `level` may be. As these words stand, intake finds the same level.
+/// Values of the `level` field. Ingest detects each of them as the log level of the same name.
 pub const LEVELS: [&str; 4] = ["debug", "info", "warn", "error"];
-/// What `tier`, a label of a client's streams, may be.
+/// Values of the `tier` stream label.
 pub const TIERS: [&str; 3] = ["web", "worker", "db"];
 
 const STATUSES: [&str; 4] = ["200", "201", "404", "500"];
 const TIMES: [&str; 4] = ["125ms", "250ms", "1.5s", "1m"];
 const SIZES: [&str; 4] = ["512B", "2KB", "1.5KiB", "20KB"];
-/// One of them is no number.
+/// Values of the `n` field. One is deliberately not a number.
 const NUMBERS: [&str; 16] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "0.5", "1", "2", "3", "4.25", "12", "x"];
 
-/// How a line is written.
+/// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// `key=value`.
     Logfmt,
-    /// One object.
     Json,
 }
 
 impl Format {
-    /// That of a stream of a client.
+    /// Returns the format of a client's stream.
     pub fn of(client: u64, stream: u64) -> Self {
         if (client + stream).is_multiple_of(2) { Self::Logfmt } else { Self::Json }
     }
 
-    /// The value of the label `format`.
+    /// Returns the value of the `format` label.
     pub fn name(self) -> &'static str {
         match self {
             Self::Logfmt => "logfmt",
@@ -42,7 +40,7 @@ impl Format {
     }
 }
 
-/// The labels of a stream of a client.
+/// Returns the labels of a client's stream.
 pub fn labels(client: u64, stream: u64) -> Set {
     let tier = TIERS[usize::try_from(client).expect("few clients") % TIERS.len()];
     let labels = [
@@ -56,19 +54,19 @@ pub fn labels(client: u64, stream: u64) -> Set {
     labels.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// What a record says beside its words.
+/// The field values of a record.
 pub struct Fields {
     level: &'static str,
     status: &'static str,
     took: &'static str,
     size: &'static str,
     number: &'static str,
-    /// A field beside the line.
+    /// Sent as structured metadata instead of in the line.
     pub trace: Option<&'static str>,
 }
 
 impl Fields {
-    /// Those of a record.
+    /// Derives the field values from a record id.
     pub fn of(id: u64) -> Self {
         let bits = xxh3_64(&id.to_le_bytes());
         let pick = |from: &[&'static str], shift: u32| from[(bits >> shift) as usize % from.len()];
@@ -82,7 +80,7 @@ impl Fields {
         }
     }
 
-    /// The fields beside the line as they are stored: what was sent, and what intake adds.
+    /// Returns the structured metadata as stored, including the fields that ingest adds.
     pub fn metadata(&self) -> Vec<(String, String)> {
         let sent = self.trace.map(|trace| ("trace", trace));
         let stored = sent.into_iter().chain([("detected_level", self.level)]);
@@ -90,7 +88,7 @@ impl Fields {
     }
 }
 
-/// The line of a record.
+/// Formats the line of a record.
 pub fn write(id: u64, client: u64, format: Format, words: &str) -> String {
     let Fields { level, status, took, size, number, .. } = Fields::of(id);
     match format {
@@ -111,18 +109,18 @@ pub fn write(id: u64, client: u64, format: Format, words: &str) -> String {
     }
 }
 
-/// What only the line of this record holds, in either format, as the line filter that looks for it.
+/// Returns a line filter that matches only this record, in either format.
 pub fn filter(id: u64) -> String {
     format!("|= \"id={id} \" or \"{{\\\"id\\\":{id},\"")
 }
 
-/// The id that a line begins with, whatever follows.
+/// Parses the id at the start of a line, without verifying the checksum.
 pub fn named(line: &str) -> Option<u64> {
     let rest = line.strip_prefix("id=").or_else(|| line.strip_prefix(r#"{"id":"#))?;
     rest.split([' ', ',']).next()?.parse().ok()
 }
 
-/// The id of a line; `None` where it is not, byte for byte, what a client wrote.
+/// Returns the id of a line, or `None` if its checksum does not match.
 pub fn id(line: &str) -> Option<u64> {
     let id = named(line)?;
     let (text, sum) = if line.starts_with('{') {
@@ -139,25 +137,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_gives_its_id_back_unless_a_byte_was_changed() {
+    fn changing_any_byte_invalidates_a_line() {
         for (id, format) in [(0, Format::Logfmt), (7, Format::Json), (1_234, Format::Json)] {
             let line = write(id, 3, format, "GET /api timeout 17 ");
             assert_eq!(super::id(&line), Some(id), "{line}");
             for at in 0..line.len() {
                 let mut bytes = line.clone().into_bytes();
                 bytes[at] ^= 1;
-                let other = String::from_utf8(bytes).expect("a bit of a letter is another letter");
+                let other = String::from_utf8(bytes).expect("flipping the lowest bit of ASCII gives ASCII");
                 assert_eq!(super::id(&other), None, "{other}");
             }
         }
     }
 
     #[test]
-    fn the_filter_for_a_record_finds_no_other() {
+    fn the_filter_for_a_record_matches_no_other_record() {
         for (id, format, other) in [(5, Format::Json, 15), (5, Format::Logfmt, 51)] {
             let text = format!("{{app=\"sim\"}} {}", filter(id));
             let Ok(millpond::query::ast::Expr::Logs(logs)) = millpond::query::parser::parse(&text) else {
-                panic!("{text} is a log query")
+                panic!("{text} is not a log query")
             };
             let found = |id| {
                 let (labels, line) = (labels(0, 0), write(id, 0, format, "db "));

@@ -1,13 +1,13 @@
-//! Senders on the stream protocols: syslog, GELF, Fluent forward and journald. They send what such senders cannot avoid: equal batches,
-//! times that are far ahead or unreadable, and more streams than their tenant may have.
+//! Clients for the stream protocols: syslog, GELF, Fluent forward and journald. Like real senders, they produce identical batches,
+//! timestamps that are unparsable or far in the future, and more streams than their tenant's limit.
 //!
-//! What counts as an acknowledgement:
+//! What counts as an acknowledgement depends on the protocol:
 //!
-//! - syslog, GELF, and Fluent without chunk ids: the node has read the connection to its end without an error. Nothing is sent again.
-//! - Fluent with a chunk id: the `ack`. The chunk is sent again until it comes, and sometimes afterwards, as if the `ack` was lost.
-//! - journald: status 202. The upload is sent again until then.
+//! - syslog, GELF, and Fluent without chunk ids: the node read the connection to its end without an error. There are no retries.
+//! - Fluent with a chunk id: the `ack`. The chunk is retried until it is acknowledged, and sometimes again to simulate a lost `ack`.
+//! - journald: status 202. The upload is retried until then.
 //!
-//! Their records belong to tenants of their own, so the queries of other clients do not see them.
+//! These senders use separate tenants, so the queries of other clients do not see their records.
 
 mod ledger;
 mod wire;
@@ -37,24 +37,24 @@ use wire::{Message, Time};
 pub(crate) const CROWDED: &str = "crowded";
 /// The tenant of the other senders.
 const ROOMY: &str = "senders";
-/// Messages of one batch.
+/// Maximum distinct messages per batch.
 const MESSAGES_MAX: u64 = 5;
-/// How far ahead a wrong clock is, in nanoseconds: much further than the clock of any node.
+/// Offset of a far-future timestamp, in nanoseconds. It is well beyond any node's clock.
 const AHEAD: i64 = 400 * 86_400 * 1_000_000_000;
-/// Attempts at a chunk that may have a stream too many.
+/// Maximum attempts for a chunk that may exceed the stream limit.
 const CROWDED_ATTEMPTS: u64 = 4;
-/// The buffer of a connection, which holds all that a sender writes to it.
+/// Size of a connection's buffer. It is large enough that a sender never blocks.
 const CONNECTION_BYTES: usize = 64 << 10;
 
-/// How a sender behaves.
+/// The protocol and behaviour of a sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Syslog,
     Gelf,
-    /// Fluent forward that asks for no acknowledgement.
+    /// Fluent forward without acknowledgements.
     ForwardUnacknowledged,
     Forward,
-    /// Fluent forward with ever more streams, as the tenant [`CROWDED`].
+    /// Fluent forward with a growing number of streams, as the tenant [`CROWDED`].
     ForwardCrowded,
     Journald,
 }
@@ -83,7 +83,7 @@ impl Kind {
         }
     }
 
-    /// Whether it gets a response, and sends again without one.
+    /// Returns true if the sender expects an acknowledgement and retries without one.
     fn retries(self) -> bool {
         matches!(self, Self::Forward | Self::ForwardCrowded | Self::Journald)
     }
@@ -93,9 +93,9 @@ pub(super) struct Sender {
     workload: Arc<Workload>,
     kind: Kind,
     dice: Dice,
-    /// Batches so far, which gives each its id.
+    /// Number of batches so far, also used as the batch id.
     batches: u64,
-    /// Connections or uploads for the current batch.
+    /// Number of connections or uploads for the current batch.
     attempts: u64,
 }
 
@@ -104,7 +104,7 @@ impl Sender {
         Self { workload, kind, dice, batches: 0, attempts: 0 }
     }
 
-    /// Sends until the faults are over.
+    /// Sends batches until fault injection ends.
     pub(super) async fn run(mut self, Senders { pause_ms, unusable_times }: Senders) {
         while !self.workload.is_ending() {
             let messages = self.messages(unusable_times);
@@ -122,7 +122,7 @@ impl Sender {
         }
     }
 
-    /// How often the same batch is sent as a new one.
+    /// Returns how many times to send the same content as a new batch.
     fn repeats(&mut self) -> u64 {
         if self.dice.one_in(3) { self.dice.between(2, 3) } else { 1 }
     }
@@ -130,10 +130,10 @@ impl Sender {
     fn messages(&mut self, unusable_times: bool) -> Vec<Message> {
         let now = self.workload.now();
         let now = now - now % MILLISECOND;
-        // Half of the batches have only usable times, since only those can be mistaken for a retry by their content.
+        // Half of the batches have only valid timestamps, because only those can be mistaken for a retry based on their content.
         let usable = Time::Usable(now);
         let odd = *self.dice.pick(&[usable, usable, Time::FarAhead(now + AHEAD), Time::Unreadable]);
-        // Syslog without a readable time has no header, and the whole message becomes the line.
+        // A syslog message with an unparsable timestamp has no valid header, so the whole message would become the line.
         let is_sent = unusable_times && (self.kind, odd) != (Kind::Syslog, Time::Unreadable);
         let odd = if is_sent { odd } else { usable };
         let mut messages = Vec::new();
@@ -147,19 +147,19 @@ impl Sender {
         messages
     }
 
-    /// Sends a batch as a new one. Returns how many copies of it were acknowledged.
+    /// Sends a new batch. Returns how many copies of it were acknowledged.
     async fn send(&mut self, messages: &[Message]) -> u64 {
         (self.batches, self.attempts) = (self.batches + 1, 0);
         // A connection without acknowledgements may carry the batch several times.
         let copies = if self.kind.retries() { 1 } else { self.repeats() };
-        // A node without a majority does not know how late it is, and takes a time that is far ahead as it is. Another attempt at
-        // the same batch may replace that time, and then counts as a different request.
+        // A node without a majority has no trusted time, and keeps a far-future timestamp. A retry on another node may replace that
+        // timestamp, and then counts as a different request.
         let versions = if messages.iter().any(|message| matches!(message.time, Time::FarAhead(_))) { 2 } else { 1 };
         (0..copies * versions).for_each(|_| self.workload.ledger().sent(messages));
         let body = wire::encode(self.kind.framing(), messages, self.kind.retries().then_some(self.batches));
         let acknowledged =
             if self.kind.retries() { self.insist(&body).await } else { self.attempt(&body, copies).await };
-        // An upload is recognized by its body only if every entry has a usable time.
+        // An upload is only deduplicated by its body if every entry has a valid timestamp.
         if self.kind == Kind::Journald && messages.iter().any(|message| !matches!(message.time, Time::Usable(_))) {
             (versions..self.attempts * versions).for_each(|_| self.workload.ledger().sent(messages));
         }
@@ -172,7 +172,7 @@ impl Sender {
         copies
     }
 
-    /// Sends the same bytes until they are acknowledged. Only the crowded sender gives up.
+    /// Retries the same bytes until they are acknowledged. Only the sender that can exceed the stream limit gives up.
     async fn insist(&mut self, body: &[u8]) -> bool {
         while !self.attempt(body, 1).await {
             if self.kind == Kind::ForwardCrowded && (self.attempts == CROWDED_ATTEMPTS || self.workload.is_ending()) {
@@ -186,7 +186,7 @@ impl Sender {
         true
     }
 
-    /// One connection or upload to any node. Returns whether it was acknowledged.
+    /// Makes one connection or upload to a random node. Returns whether it was acknowledged.
     async fn attempt(&mut self, body: &[u8], copies: u64) -> bool {
         self.attempts += 1;
         let node = Arc::clone(self.dice.pick(&self.workload.nodes_on()));
@@ -202,7 +202,7 @@ impl Sender {
         if self.kind.retries() { response == wire::ack(self.batches) } else { ended_well }
     }
 
-    /// Writes copies of `body` to one connection and closes it. Returns whether the node read it to its end, and what the node wrote.
+    /// Writes copies of `body` to one connection and closes it. Returns whether the node read it to the end, and the node's response.
     async fn connect(&mut self, node: &Node, body: &[u8], copies: u64) -> Option<(bool, Vec<u8>)> {
         let up = node.up()?;
         let tenant = if self.kind == Kind::ForwardCrowded { CROWDED } else { ROOMY };
@@ -211,13 +211,13 @@ impl Sender {
         let gap = Duration::from_millis(self.dice.scaled(1, 200));
         let writing = async {
             for _ in 0..copies {
-                outgoing.write_all(body).await.expect("the other half is open");
+                outgoing.write_all(body).await.expect("the read half is open");
                 sleep(gap).await;
             }
-            outgoing.shutdown().await.expect("the other half is open");
+            outgoing.shutdown().await.expect("the read half is open");
             pending().await
         };
-        // A node outside the cluster keeps a connection waiting for good.
+        // A non-member blocks a connection forever.
         let serving = timeout(limits::INGEST_DEADLINE, stream::serve(&relay, join(incoming, &mut response), pending()));
         let ended_well = tokio::select! {
             biased;

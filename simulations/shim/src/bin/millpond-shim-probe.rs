@@ -1,5 +1,6 @@
-//! Shows what a process sees of randomness and clocks: `millpond-shim-probe free`, or `frozen SEED`. The tests of the
-//! shim run it, since a process cannot be thawed. It prints one fact a line, `name value`.
+//! Test helper that prints the randomness and clock values that a process observes, one `name value` pair per line.
+//!
+//! Usage: `millpond-shim-probe free` or `millpond-shim-probe frozen SEED`. It is a separate binary because freezing cannot be undone.
 
 use std::collections::HashMap;
 use std::process::ExitCode;
@@ -29,7 +30,7 @@ fn show() {
     println!("elsewhere {:?}", elsewhere.join().expect("collecting numbers does not panic").iter().collect::<Vec<_>>());
     let began = Instant::now();
     let mut processor = processor_time();
-    // Work until the processor's clock, which never stands still, has moved.
+    // Spin until the CPU-time clock, which is never frozen, advances.
     let worked = (0..1_000_000).any(|_| std::mem::replace(&mut processor, processor_time()) != processor);
     println!("processor {worked}");
     println!("elapsed {}", began.elapsed().as_nanos());
@@ -39,9 +40,9 @@ fn show() {
     println!("calls {:?}", millpond_shim::calls());
 }
 
-/// Whether `getrandom` looked up by its name, as the crate of that name does, is the shim's.
+/// Returns true if `dlsym` resolves `getrandom` to the shim's override. The `getrandom` crate looks it up this way.
 fn named() -> bool {
-    // SAFETY: the name ends in a zero byte, and nothing is called.
+    // SAFETY: the name is NUL-terminated, and the returned pointer is never called.
     let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"getrandom".as_ptr()) };
     std::ptr::eq(found, millpond_shim::getrandom as *const std::ffi::c_void)
 }
@@ -52,7 +53,7 @@ fn wall() -> u128 {
 
 fn processor_time() -> (i64, i64) {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a place for a `timespec`.
+    // SAFETY: `time` is a valid `timespec` to write to.
     unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
     (time.tv_sec, time.tv_nsec)
 }

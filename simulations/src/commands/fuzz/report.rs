@@ -1,4 +1,4 @@
-//! What a run of the fuzzer came to, and how that is told.
+//! Statistics of a fuzz run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use millpond_simulations::fuzz::{Target, Tried};
 
-/// Of one kind of inputs.
+/// Counts for one kind of input.
 #[derive(Clone, Copy, Debug, Default)]
 struct Kind {
     inputs: u64,
     taken: u64,
 }
 
-/// What was tried.
 #[derive(Debug)]
 pub(super) struct Report {
     target: Target,
@@ -49,7 +48,7 @@ impl Report {
         }
     }
 
-    /// An input took so long.
+    /// Records the duration of an input, keeping the slowest.
     pub(super) fn slow(&mut self, number: u64, took: Duration) {
         self.slowest = self.slowest.max((took, number));
     }
@@ -63,13 +62,13 @@ impl Report {
         (self.cpu, self.wall, self.peak_bytes) = (cpu, wall, peak_bytes);
     }
 
-    /// One line of progress.
+    /// Formats a progress line.
     pub(super) fn line(&self) -> String {
         let Self { inputs, taken, findings, last, .. } = self;
         let seconds = self.cpu.as_secs_f64();
         format!(
-            "{:<9} {inputs} inputs to {last}, {:.0} a second, {taken} taken ({:.1} %), {findings} findings, \
-             {seconds:.0} s of a processor in {:.0} s, {} MiB at most",
+            "{:<9} {inputs} inputs up to {last}, {:.0} per second, {taken} accepted ({:.1} %), {findings} findings, {seconds:.0} s \
+             of CPU time in {:.0} s, {} MiB peak",
             self.target.name(),
             *inputs as f64 / seconds.max(1e-3),
             *taken as f64 * 100.0 / (*inputs).max(1) as f64,
@@ -84,7 +83,7 @@ impl fmt::Display for Report {
         writeln!(f, "{}", self.line())?;
         for (name, kind) in &self.kinds {
             let percent = kind.taken as f64 * 100.0 / kind.inputs as f64;
-            writeln!(f, "  {name:<28} {:>10} inputs, {:>10} taken ({percent:.1} %)", kind.inputs, kind.taken)?;
+            writeln!(f, "  {name:<28} {:>10} inputs, {:>10} accepted ({percent:.1} %)", kind.inputs, kind.taken)?;
         }
         let mean = self.bytes / self.inputs.max(1);
         writeln!(f, "  {mean} bytes on average; the slowest, input {}, took {:?}", self.slowest.1, self.slowest.0)

@@ -1,35 +1,34 @@
-//! Records: four kinds of lines, with values that are numbers, durations, bytes and addresses, and some that are not. The
-//! lines of every other seed are alike but for a few values, as those of most programs are, and many lie in one block: sealed
-//! blocks hold them as templates, and the rest as they are. Some name an id, of which half are the same few.
+//! Generates records in four line formats, with valid and invalid numbers, durations, byte sizes and IP addresses.
+//!
+//! In half of the seeds, most lines differ only in a few values and share a block, as in real logs. Sealed blocks store such lines as
+//! templates and the others verbatim. Some lines contain an id, and half of those ids come from a small fixed set.
 
 use super::super::{Record, Set};
 use super::word;
 use crate::draw::Dice;
 
-/// A second in nanoseconds.
+/// One second in nanoseconds.
 pub(super) const SECOND: i64 = 1_000_000_000;
-/// The first time of a record.
+/// The start of the records' time range.
 pub(super) const START: i64 = 1_700_000_000 * SECOND;
-/// The last.
+/// The end of the records' time range.
 pub(super) const END: i64 = START + 600 * SECOND;
 
-/// Kinds of lines, each as often as it is drawn.
+/// Line formats, each repeated according to its weight.
 const KINDS: [&str; 6] = ["json", "json", "logfmt", "logfmt", "plain", "packed"];
 
-/// Records that reach a shard at once.
+/// Records that are appended to a shard together.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// Where.
     pub shard: u32,
-    /// What.
     pub records: Vec<Record>,
-    /// Whether the shard is sealed afterwards.
+    /// Whether the shard's head is sealed after this batch.
     pub seal: bool,
 }
 
-/// What a stream of draws stores, in the order of arrival. Times mostly rise; some records come late.
+/// Generates batches in arrival order. Timestamps mostly increase, but some records arrive late.
 pub(crate) fn batches(dice: &mut Dice) -> Vec<Batch> {
-    // Few lines of a block are looked at one by one: of those that are alike there are enough to be searched together.
+    // Blocks with few lines are searched line by line, so generate enough similar lines to reach the batch search.
     let alike = dice.one_in(2);
     let (shards, seals) = if alike { (1, 30) } else { (dice.between(1, 3), 5) };
     let count = if alike { dice.between(150, 350) } else { dice.between(30, 90) };
@@ -41,7 +40,7 @@ pub(crate) fn batches(dice: &mut Dice) -> Vec<Batch> {
             let shard = dice.below(shards) as u32;
             batches.push(Batch { shard, records: Vec::new(), seal: dice.one_in(seals) });
         }
-        let batch = batches.last_mut().expect("the first record begins one");
+        let batch = batches.last_mut().expect("the first record starts a batch");
         let offset = &mut offsets[batch.shard as usize];
         let record = record(dice, most, at as f64 / count as f64, (batch.shard, *offset));
         *offset += 1;
@@ -50,7 +49,7 @@ pub(crate) fn batches(dice: &mut Dice) -> Vec<Batch> {
     batches
 }
 
-/// Where `most` lines are of one kind, they are alike.
+/// Generates a record. If `most` is set, most lines have that format and similar values.
 fn record(dice: &mut Dice, most: Option<&str>, progress: f64, place: (u32, u64)) -> Record {
     let due = if dice.one_in(6) { 0.0 } else { progress };
     let steps = (due * 120.0) as i64 + dice.below(12).cast_signed();
@@ -69,7 +68,7 @@ fn record(dice: &mut Dice, most: Option<&str>, progress: f64, place: (u32, u64))
         metadata.push(("trace".to_owned(), (*dice.pick(&["t1", "t2"])).to_owned()));
     }
     if dice.one_in(6) {
-        // A field with the name of a label of every stream.
+        // A metadata field with the same name as a stream label.
         metadata.push(("app".to_owned(), "inner".to_owned()));
     }
     let line = match kind {
@@ -81,7 +80,7 @@ fn record(dice: &mut Dice, most: Option<&str>, progress: f64, place: (u32, u64))
     Record { timestamp, place, labels, metadata, line }
 }
 
-/// What a line says, in whichever form.
+/// The field values of a line, independent of its format.
 struct Said {
     method: &'static str,
     path: &'static str,
@@ -94,7 +93,7 @@ struct Said {
     message: String,
 }
 
-/// Ten letters and more, with a digit.
+/// Generates an id: at least ten characters, including a digit.
 fn id(dice: &mut Dice) -> String {
     if dice.one_in(2) {
         return word(dice, &["7f3a09c2d41be865", "7f3a09c2d41b00aa", "c2d41be865ff7f3a"]).to_owned();
@@ -163,7 +162,7 @@ fn json(dice: &mut Dice, alike: bool) -> String {
     if dice.one_in(2 * few) {
         line.push_str(r#""method":"twice","9lives":"cat","none":null,"#);
     }
-    // Where no line has one of the rare ones, blocks know that every escape is right.
+    // Keep invalid escapes rare, so that some blocks can record that all their escapes are valid.
     let quote = match dice.below(300) {
         0 => r"an \x41",
         1 => r"caf\u00e9 /",

@@ -1,4 +1,4 @@
-//! Metric queries. Those that rank or compare stand over numbers that are exact.
+//! Generates metric queries. Rankings and comparisons are only applied to exact values.
 
 use millpond::query::ast::{
     AggregateOp, BinaryOp, Cardinality, Compare, Convert, Grouping, LabelFilter, MatchOp, Matching, MetricExpr,
@@ -9,7 +9,7 @@ use super::data::SECOND;
 use super::stages::{self, Kind, filter, matcher};
 use crate::draw::Dice;
 
-/// Operations over unwrapped numbers, and those of them that may be grouped.
+/// Range aggregations over unwrapped values. Those from index `GROUPED` on support grouping.
 const UNWRAPPED: [RangeOp; 12] = [
     RangeOp::Rate,
     RangeOp::RateCounter,
@@ -28,7 +28,7 @@ const GROUPED: usize = 4;
 const COUNTED: [RangeOp; 5] =
     [RangeOp::CountOverTime, RangeOp::Rate, RangeOp::BytesOverTime, RangeOp::BytesRate, RangeOp::AbsentOverTime];
 
-/// The expression, and whether it is for one time alone.
+/// Generates a metric expression, and returns whether to run it as an instant query.
 pub(super) fn expr(dice: &mut Dice) -> (MetricExpr, bool) {
     let instant = dice.one_in(3);
     let expr = match dice.below(21) {
@@ -43,7 +43,7 @@ pub(super) fn expr(dice: &mut Dice) -> (MetricExpr, bool) {
     (expr, instant)
 }
 
-/// Sorted, as a parsed query has them.
+/// Returns the names sorted, as in a parsed query.
 fn names(names: &[&str]) -> Vec<String> {
     let mut names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     names.sort();
@@ -106,7 +106,7 @@ fn unwrapped(dice: &mut Dice, kind: Kind) -> RangeExpr {
         ("size", Convert::Bytes),
     ]);
     let mut logs = stages::parsed(dice, kind);
-    // What differs with every line would leave each record a series of its own.
+    // Without `keep`, high-cardinality labels would put each record in its own series.
     if dice.one_in(2) {
         let name = |name: &str| millpond::query::ast::LabelChoice::Name(name.to_owned());
         logs.stages.push(Stage::Keep([label, "app", "method"].map(name).to_vec()));
@@ -127,7 +127,7 @@ fn unwrapped(dice: &mut Dice, kind: Kind) -> RangeExpr {
     range
 }
 
-/// Whether its numbers are the same to the last digit in whatever order they are taken.
+/// Returns true if the expression's values are exact regardless of the order of evaluation.
 fn is_exact(expr: &MetricExpr) -> bool {
     match expr {
         MetricExpr::Number(_) | MetricExpr::Vector(_) => true,
@@ -180,7 +180,7 @@ fn folded(dice: &mut Dice) -> MetricExpr {
     aggregate(op, grouping, inner)
 }
 
-/// At the top, or below what does not ask which of equal series were chosen.
+/// Generates a ranking or sort. It is the outermost expression, or inside a `max`, which does not depend on how ties are broken.
 fn ranked(dice: &mut Dice, instant: bool) -> (MetricExpr, bool) {
     let op = *dice.pick(&[
         AggregateOp::Topk,
@@ -211,7 +211,7 @@ fn binary(dice: &mut Dice, op: BinaryOp, left: MetricExpr, right: MetricExpr) ->
     }
 }
 
-/// An operator between a number and what has series; comparisons only of exact numbers.
+/// Generates a binary operation between a scalar and a vector. Comparisons only use exact values.
 fn scaled(dice: &mut Dice) -> MetricExpr {
     let op = *dice.pick(&BinaryOp::ALL[..12]);
     let compares = matches!(op, BinaryOp::Compare(_));
@@ -222,7 +222,7 @@ fn scaled(dice: &mut Dice) -> MetricExpr {
     binary(dice, op, left, right)
 }
 
-/// An operator between two that have series.
+/// Generates a binary operation between two vectors.
 fn matched(dice: &mut Dice) -> MetricExpr {
     let sets = [BinaryOp::And, BinaryOp::Or, BinaryOp::Unless];
     let op = if dice.below(5) < 2 { *dice.pick(&sets) } else { *dice.pick(&BinaryOp::ALL[..12]) };
@@ -247,7 +247,7 @@ fn matched(dice: &mut Dice) -> MetricExpr {
     let few: &[&str] = if dice.one_in(2) { &["app"] } else { &["method"] };
     let more: &[&str] = &["app", "method"];
     let rest = if few == ["app"] { "method" } else { "app" };
-    // Where more series meet one than may, there is no answer, on both sides.
+    // Sometimes generate an invalid many-to-one match, which must fail in both evaluators.
     let wrong = dice.one_in(10);
     let left_many = dice.one_in(2);
     let (left_by, right_by): (&[&str], &[&str]) = match (many || wrong || op.is_set(), left_many) {
@@ -255,7 +255,7 @@ fn matched(dice: &mut Dice) -> MetricExpr {
         (true, true) => (more, few),
         (true, false) => (few, more),
     };
-    // A label that the one side alone has, for the other to take over.
+    // Give the "one" side an extra label for `group_left` or `group_right` to copy.
     let takes = many && dice.one_in(2);
     let with_format = [few[0], "format"];
     let (left_by, right_by): (&[&str], &[&str]) = match (takes, left_many) {
@@ -293,7 +293,7 @@ fn replaced(dice: &mut Dice) -> MetricExpr {
     MetricExpr::LabelReplace { inner: Box::new(inner), to, replacement, from, regex }
 }
 
-/// Numbers without any record.
+/// Generates an expression that reads no records.
 fn constant(dice: &mut Dice) -> MetricExpr {
     let number = |dice: &mut Dice| MetricExpr::Number(*dice.pick(&[1.0, 2.0, -3.0, 0.5]));
     let (left, right) = (number(dice), number(dice));
@@ -304,7 +304,7 @@ fn constant(dice: &mut Dice) -> MetricExpr {
             let op = *dice.pick(&BinaryOp::ALL[..6]);
             MetricExpr::binary(op, left, right)
         }
-        // Between two numbers `bool` says nothing new.
+        // `bool` makes no difference between two scalars.
         _ => MetricExpr::binary(BinaryOp::Compare(*dice.pick(&Compare::ALL)), left, right),
     }
 }

@@ -1,4 +1,4 @@
-//! Selectors and pipelines.
+//! Generates stream selectors and log pipelines.
 
 use millpond::query::ast::{
     Compare, Extraction, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp,
@@ -10,7 +10,7 @@ use crate::draw::Dice;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Labels, and texts that they are held against.
+/// Label names, and values to match them against.
 const TEXTS: [(&str, &[&str]); 6] = [
     ("method", &["GET", "P.*", "GET|POST", "PUT"]),
     ("status", &["200", "4..", r"\d+", "500"]),
@@ -20,7 +20,7 @@ const TEXTS: [(&str, &[&str]); 6] = [
     ("__error__", &["", "", "JSONParserErr", ".+Err"]),
 ];
 
-/// What stands beside lines, and texts that it is held against.
+/// Stream labels and metadata fields, and values to match them against.
 const STORED: [(&str, &[&str]); 4] = [
     ("trace", &["t1", "t2", "t.", ""]),
     ("app_extracted", &["inner", "", ".*"]),
@@ -28,7 +28,7 @@ const STORED: [(&str, &[&str]); 4] = [
     ("app", &["api", "w.*"]),
 ];
 
-/// Which lines a query is written for.
+/// The line format that a query is written for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Json,
@@ -56,7 +56,7 @@ pub(super) fn matcher(name: &str, op: MatchOp, value: &str) -> Matcher {
     Matcher { name: name.to_owned(), op, value: value.to_owned() }
 }
 
-/// A whole log query; what its pipeline leaves unread may be filtered and formatted.
+/// Generates a log query: optional filters, usually a parser, and a few arbitrary stages.
 pub(super) fn logs(dice: &mut Dice, kind: Kind) -> LogExpr {
     let mut stages = before(dice);
     if !dice.one_in(5) {
@@ -68,7 +68,7 @@ pub(super) fn logs(dice: &mut Dice, kind: Kind) -> LogExpr {
     LogExpr { matchers: selector(dice, kind), stages: told_apart(stages) }
 }
 
-/// Without line filters that would be read as the condition on the last label of a `drop` or `keep` before them.
+/// Removes negative line filters that would be parsed as a matcher on the last label of a preceding `drop` or `keep`.
 fn told_apart(mut stages: Vec<Stage>) -> Vec<Stage> {
     let mut open = false;
     stages.retain(|stage| {
@@ -82,7 +82,7 @@ fn told_apart(mut stages: Vec<Stage>) -> Vec<Stage> {
     stages
 }
 
-/// A log query whose records carry labels of lines and, but for some, no error: what metrics are made of.
+/// Generates a log query with a parser, as the input of a metric query. Most of its records have no error.
 pub(super) fn parsed(dice: &mut Dice, kind: Kind) -> LogExpr {
     let mut stages = before(dice);
     stages.extend(parser(dice, kind));
@@ -123,7 +123,7 @@ fn before(dice: &mut Dice) -> Vec<Stage> {
     stages
 }
 
-/// A condition on what is known of a record without its line.
+/// Generates a filter on stream labels or metadata, which does not need the line.
 fn stored(dice: &mut Dice) -> LabelFilter {
     let one = |dice: &mut Dice| {
         let (name, values) = *dice.pick(&STORED);
@@ -133,7 +133,7 @@ fn stored(dice: &mut Dice) -> LabelFilter {
     if dice.one_in(2) { LabelFilter::Or(Box::new(first), Box::new(one(dice))) } else { first }
 }
 
-/// What lines are searched for.
+/// Returns the search strings for a line filter operator.
 fn texts(op: FilterOp) -> &'static [&'static str] {
     match op {
         FilterOp::Contains => &[
@@ -224,7 +224,7 @@ fn line_filter(dice: &mut Dice) -> LineFilter {
     };
     let mut alternatives: Vec<Needle> = (0..count).map(|_| Needle::Text((*dice.pick(texts)).to_owned())).collect();
     if matches!(op, FilterOp::Matches | FilterOp::NotMatches) {
-        // A query may have few regular expressions.
+        // The number of regular expressions per query is limited.
         alternatives.truncate(2);
     }
     LineFilter { op, alternatives }
@@ -241,7 +241,7 @@ fn fields(dice: &mut Dice, from: &[(&str, &str)]) -> Vec<Extraction> {
     all.into_iter().take(count).map(|(label, expression)| extraction(label, expression)).collect()
 }
 
-/// The parsers for a kind of lines; now and then those for another.
+/// Generates the parser stages for a line format, or occasionally for a random one.
 fn parser(dice: &mut Dice, kind: Kind) -> Vec<Stage> {
     let kind = if dice.one_in(12) { Kind::draw(dice) } else { kind };
     let expressions = [
@@ -292,7 +292,7 @@ fn parser(dice: &mut Dice, kind: Kind) -> Vec<Stage> {
     }
 }
 
-/// A stage that may stand anywhere.
+/// Generates a stage that is valid at any position.
 fn after(dice: &mut Dice, kind: Kind) -> Stage {
     match dice.below(19) {
         0..=4 => Stage::Labels(filter(dice, 2)),
@@ -337,7 +337,7 @@ fn choices(dice: &mut Dice) -> Vec<LabelChoice> {
     choices
 }
 
-/// A condition on labels; at most so deep.
+/// Generates a label filter, nested at most `depth` levels deep.
 pub(super) fn filter(dice: &mut Dice, depth: u32) -> LabelFilter {
     if depth > 0 && dice.one_in(3) {
         let (left, right) = (Box::new(filter(dice, depth - 1)), Box::new(filter(dice, depth - 1)));

@@ -1,4 +1,4 @@
-//! What a template may say, and the names of all that a query is made of, by which it is counted what was drawn.
+//! Generates templates, and names the LogQL constructs in a query for coverage statistics.
 
 use millpond::query::ast::{
     Cardinality, Convert, Expr, FilterOp, Grouping, LabelChoice, LabelFilter, LabelSource, LogExpr, MatchOp, Matching,
@@ -8,7 +8,7 @@ use millpond::query::ast::{
 use super::super::Ask;
 use crate::draw::Dice;
 
-/// Pieces of templates, at least one for every function that Loki documents and each word of the language.
+/// Template fragments, with at least one for every function that Loki documents and every keyword.
 const PIECES: &[&str] = &[
     "{{.method}}",
     "{{ .path }}",
@@ -121,7 +121,7 @@ const PIECES: &[&str] = &[
     "{{ range fromJson \"{\\\"b\\\":2,\\\"a\\\":1}\" }}{{ . }};{{ end }}",
 ];
 
-/// The functions and words that are counted.
+/// The template functions and keywords that are counted.
 const WORDS: &[&str] = &[
     "__line__",
     "__timestamp__",
@@ -203,7 +203,7 @@ const WORDS: &[&str] = &[
     "trim marks",
 ];
 
-/// A template of several pieces.
+/// Generates a template from several fragments.
 pub(super) fn template(dice: &mut Dice) -> String {
     let count = dice.between(6, 14);
     let pieces: Vec<&str> = (0..count).map(|_| *dice.pick(PIECES)).collect();
@@ -222,7 +222,7 @@ fn template_words(template: &str, into: &mut Vec<String>) {
         if action.starts_with('-') {
             into.push("template trim marks".to_owned());
         }
-        // What stands in quotes is no word of the language.
+        // Ignore quoted strings.
         let bare: String = action.split(['"', '`']).step_by(2).collect::<Vec<_>>().join(" ");
         for word in bare.split([' ', '(', ')', '|', ',']) {
             if word.starts_with('.') && word.len() > 1 {
@@ -236,7 +236,7 @@ fn template_words(template: &str, into: &mut Vec<String>) {
     }
 }
 
-/// Every construct of the language as far as it is counted.
+/// Returns the names of all counted LogQL constructs.
 pub fn constructs() -> Vec<String> {
     let mut all: Vec<String> = WORDS.iter().map(|word| format!("template {word}")).collect();
     let listed = "selector =|selector !=|selector =~|selector !~|filter or|filter or or|filter ip|json|json fields|logfmt|logfmt fields|\
@@ -258,7 +258,7 @@ pub fn constructs() -> Vec<String> {
     all
 }
 
-/// The constructs of a query, each as often as it is there.
+/// Returns the constructs that a query uses, once per occurrence.
 pub fn used(query: &Expr, ask: Ask) -> Vec<String> {
     let mut found = Vec::new();
     match query {

@@ -1,4 +1,4 @@
-//! Times as Go writes and reads them, in UTC: a layout is the time 2006-01-02 15:04:05 as it is to look.
+//! Formats and parses UTC times like Go, where a layout is written as the reference time 2006-01-02 15:04:05.
 
 use super::Value;
 use crate::naive::texts::regex;
@@ -20,10 +20,10 @@ const MONTHS: [&str; 12] = [
 ];
 const DAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
 
-/// The pieces that a layout is made of.
+/// Matches the supported elements of a layout.
 const PIECES: &str = r"2006|06|January|Jan|01|Monday|Mon|02|_2|15|03|04|05|PM|Z07:00|-07:00|-0700|MST|[.]0+|[.]9+";
 
-/// Year, month and day of a day counted from 1970.
+/// Converts days since 1970 to year, month and day.
 fn date(day: i64) -> (i64, i64, i64) {
     let (mut year, mut left) = (1970, day);
     loop {
@@ -65,7 +65,7 @@ fn day_of(year: i64, month: i64, day: i64) -> i64 {
     years + (1..month).map(|month| days_of(year, month)).sum::<i64>() + day - 1
 }
 
-/// A time in nanoseconds as the layout has it.
+/// Formats a time in nanoseconds with a layout.
 pub(super) fn format(layout: &str, time: i64) -> String {
     let (seconds, nanoseconds) = (time.div_euclid(1_000_000_000), time.rem_euclid(1_000_000_000));
     let (day, second) = (seconds.div_euclid(DAY), seconds.rem_euclid(DAY));
@@ -99,7 +99,7 @@ pub(super) fn format(layout: &str, time: i64) -> String {
     regex(PIECES).replace_all(layout, piece).into_owned()
 }
 
-/// Reads a time that is written as the layout says; a fraction may follow the seconds in any case.
+/// Parses a time with a layout. Fractional seconds are accepted even if the layout has none.
 fn parse(layout: &str, text: &str) -> Option<i64> {
     let (mut rest, mut from) = (text, 0);
     let [mut year, mut month, mut day, mut hour, mut minute, mut second, mut fraction] = [1970, 1, 1, 0, 0, 0, 0];
@@ -145,7 +145,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Option<Value> {
         ("unixEpochMillis", [Value::Time(time)]) => Value::Text(time.div_euclid(1_000_000).to_string()),
         ("unixEpochNanos", [Value::Time(time)]) => Value::Text(time.to_string()),
         ("unixToTime", [Value::Text(epoch)]) => {
-            // Days, seconds, milliseconds, microseconds or nanoseconds, by the number of digits.
+            // The number of digits determines the unit: days, seconds, milliseconds, microseconds or nanoseconds.
             let unit = match epoch.len() {
                 5 => DAY * 1_000_000_000,
                 10 => 1_000_000_000,

@@ -1,7 +1,7 @@
-//! How often each message of the stream senders must be stored, and how often it may be.
+//! Tracks the minimum and maximum number of times that each message of the stream protocol senders may be stored.
 //!
-//! The history knows a record by an id that is sent only once. These senders send equal records on purpose, so they are counted here
-//! instead. The history still checks that every replica and every read shows the same record at each offset.
+//! The history requires unique record ids, but these senders send duplicates on purpose, so they are counted here instead. The history
+//! still checks that all replicas and reads agree on the record at each offset.
 
 use std::collections::BTreeMap;
 
@@ -12,41 +12,40 @@ use super::wire::{Message, Time};
 use crate::ground::EPOCH;
 use crate::history::OUTSIDE;
 
-/// A node's clock is never further from the start of the run than this, in nanoseconds.
+/// Upper bound on the distance of a node's clock from the start of the run, in nanoseconds.
 const CLOCKS_WITHIN: i64 = 3 * 86_400 * 1_000_000_000;
-/// The id of a stored copy holds, from the highest bits on: [`OUTSIDE`], the number of its message, its shard, and its offset.
+/// Layout of a stored message's id, from the highest bit down: [`OUTSIDE`], message number, shard, offset.
 const NUMBER_SHIFT: u32 = 36;
 const SHARD_SHIFT: u32 = 28;
 
 #[derive(Debug)]
 struct Entry {
     message: Message,
-    /// Who sent it.
     sender: &'static str,
-    /// Distinct sends of it. A retry of a send is not another.
+    /// Number of distinct sends, excluding retries.
     sent: u64,
     acknowledged: u64,
 }
 
-/// A record as a node shows it.
+/// A record returned by a node.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::workload) struct Shown<'a> {
     pub(in crate::workload) shard: ShardId,
     pub(in crate::workload) offset: Offset,
     pub(in crate::workload) timestamp: i64,
     pub(in crate::workload) line: &'a str,
-    /// Whether a field keeps the time that was sent.
+    /// Whether a metadata field preserves the timestamp that was sent.
     pub(in crate::workload) has_original: bool,
 }
 
-/// All messages of a run, by number.
+/// Send and acknowledgement counts for all messages of a run, by message number.
 #[derive(Debug, Default)]
 pub(in crate::workload) struct Ledger {
     entries: Vec<Entry>,
 }
 
 impl Ledger {
-    /// A new message, not sent yet.
+    /// Creates a message that has not been sent yet.
     pub(super) fn message(&mut self, sender: &'static str, time: Time, service: String) -> Message {
         let number = self.entries.len() as u64;
         let line = format!("message {number} of {sender} {:016x}", xxh3_64(&number.to_le_bytes()));
@@ -55,48 +54,48 @@ impl Ledger {
         message
     }
 
-    /// Each of these may be stored once more from now on.
+    /// Records a send, which allows each message to be stored once more.
     pub(super) fn sent(&mut self, messages: &[Message]) {
         messages.iter().for_each(|message| self.entry(message).sent += 1);
     }
 
-    /// Each of these must be stored once more from now on.
+    /// Records an acknowledgement, which requires each message to be stored once more.
     pub(super) fn acknowledged(&mut self, messages: &[Message]) {
         messages.iter().for_each(|message| self.entry(message).acknowledged += 1);
     }
 
     fn entry(&mut self, message: &Message) -> &mut Entry {
-        &mut self.entries[usize::try_from(message.number).expect("an index")]
+        &mut self.entries[usize::try_from(message.number).expect("a message number is a valid index")]
     }
 
-    /// The id under which the history knows this stored copy of a message.
+    /// Returns the history id for a stored copy of a message.
     ///
     /// # Errors
-    /// If nobody sent it, or its time is not what the policy for unusable times says.
+    /// Fails if the line was never sent, or if its timestamp violates the policy for invalid timestamps.
     pub(in crate::workload) fn identify(&self, shown: Shown<'_>) -> Result<u64, String> {
         let Shown { shard, offset, timestamp, line, has_original } = shown;
         let entry = line.split(' ').nth(1).and_then(|number| self.entries.get(number.parse::<usize>().ok()?));
         let Some(Entry { message, .. }) = entry.filter(|entry| entry.message.line == line) else {
-            return Err(format!("damage: a line was served that nobody sent: {line:?}"));
+            return Err(format!("damage: a node returned a line that was never sent: {line:?}"));
         };
         let is_kept = |sent: i64| timestamp == sent && !has_original;
         let is_replaced = (timestamp - EPOCH).abs() < CLOCKS_WITHIN && has_original;
         let is_right = match message.time {
             Time::Usable(sent) => is_kept(sent),
-            // A node without a majority cannot tell that a time is ahead.
+            // A node without a majority cannot tell that a timestamp is in the future.
             Time::FarAhead(sent) => is_replaced || is_kept(sent),
             Time::Unreadable => is_replaced,
         };
         if !is_right {
             let (time, with) = (message.time, if has_original { "with" } else { "without" });
             return Err(format!(
-                "streams: {line:?} was sent with the time {time:?}, and is stored at {timestamp} {with} the original in a field"
+                "streams: {line:?} was sent with timestamp {time:?}, but is stored at {timestamp} {with} the original in a field"
             ));
         }
         Ok(OUTSIDE | message.number << NUMBER_SHIFT | u64::from(shard.0) << SHARD_SHIFT | offset.0)
     }
 
-    /// Compares the ledger with the ids of all records that the shards hold at the end. Returns the first violation of each kind.
+    /// Checks the ledger against the ids of all stored records. Returns the first lost and the first duplicated message.
     pub(in crate::workload) fn check(&self, held: impl Iterator<Item = u64>) -> Vec<String> {
         let mut copies: BTreeMap<u64, u64> = BTreeMap::new();
         for id in held.filter(|id| id & OUTSIDE != 0) {
@@ -104,7 +103,7 @@ impl Ledger {
         }
         let counted = || self.entries.iter().map(|entry| (entry, copies.get(&entry.message.number).map_or(0, |n| *n)));
         let lost = counted().find(|(entry, found)| *found < entry.acknowledged).map(|found| ("lost", found));
-        let doubled = counted().find(|(entry, found)| *found > entry.sent).map(|found| ("doubled", found));
+        let doubled = counted().find(|(entry, found)| *found > entry.sent).map(|found| ("duplicated", found));
         let describe = |(what, (entry, found)): (&str, (&Entry, u64))| {
             let Entry { message: Message { number, time, service, .. }, sender, sent, acknowledged } = entry;
             format!(
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_stored_at_least_as_often_as_it_was_acknowledged_and_at_most_as_often_as_it_was_sent() {
+    fn a_message_must_be_stored_between_its_acknowledged_and_sent_counts() {
         let mut ledger = Ledger::default();
         ledger.message("syslog", Time::Unreadable, "never sent".to_owned());
         let message = ledger.message("syslog", Time::Usable(EPOCH), "a".to_owned());
@@ -137,11 +136,11 @@ mod tests {
         };
         assert!(check(1).contains("message 1 of syslog is lost: sent 3, acknowledged 2, stored 1"), "{}", check(1));
         assert_eq!((check(2), check(3)), (String::new(), String::new()));
-        assert!(check(4).contains("is doubled"), "{}", check(4));
+        assert!(check(4).contains("is duplicated"), "{}", check(4));
     }
 
     #[test]
-    fn only_an_unusable_time_is_replaced_and_then_the_original_is_kept() {
+    fn only_an_invalid_timestamp_may_be_replaced_and_the_original_must_be_kept() {
         let mut ledger = Ledger::default();
         let ahead = EPOCH + 10 * CLOCKS_WITHIN;
         let usable = ledger.message("gelf", Time::Usable(EPOCH), "a".to_owned());

@@ -1,20 +1,20 @@
-//! The bytes that senders write on the stream protocols. They are built here, not by `Dialect`, because a sender chooses its own
-//! chunk ids and cursors, and may write a time that is unreadable.
+//! Encodes messages for the stream protocols. `Dialect` is not used here, because these senders choose their own chunk ids and cursors, and
+//! may send unparsable timestamps.
 
 use millpond::protocol::Framing;
 
 const SECOND: i64 = 1_000_000_000;
-/// What a broken sender writes where a time belongs.
+/// The text sent as an unparsable timestamp.
 pub(in crate::workload) const UNREADABLE: &str = "yesterday";
 
-/// The time that a sender gives a record, in nanoseconds since the Unix epoch.
+/// The timestamp that a sender gives a record, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Time {
-    /// It is stored as it is.
+    /// A valid timestamp, which is stored unchanged.
     Usable(i64),
-    /// It is ahead of every node's clock.
+    /// A timestamp ahead of every node's clock.
     FarAhead(i64),
-    /// It is no time at all.
+    /// Text that is not a timestamp.
     Unreadable,
 }
 
@@ -27,10 +27,9 @@ impl Time {
     }
 }
 
-/// One record.
 #[derive(Clone, Debug)]
 pub(super) struct Message {
-    /// Its number in the ledger. Equal messages have the same number.
+    /// The message's number in the ledger. Equal messages have the same number.
     pub(super) number: u64,
     pub(super) time: Time,
     /// The `service_name` of its stream.
@@ -38,7 +37,7 @@ pub(super) struct Message {
     pub(super) line: String,
 }
 
-/// One batch. With an `id`, Fluent asks for an acknowledgement of that chunk, and journald derives the cursors of its entries from it.
+/// Encodes a batch. If `id` is set, Fluent requests an acknowledgement for that chunk id, and journald derives its cursors from it.
 pub(super) fn encode(framing: Framing, messages: &[Message], id: Option<u64>) -> Vec<u8> {
     let each = messages.iter();
     match framing {
@@ -51,7 +50,7 @@ pub(super) fn encode(framing: Framing, messages: &[Message], id: Option<u64>) ->
     }
 }
 
-/// Fluent's acknowledgement of a chunk.
+/// Encodes Fluent's acknowledgement of a chunk.
 pub(super) fn ack(id: u64) -> Vec<u8> {
     [vec![0x81], text("ack"), text(&chunk(id))].concat()
 }
@@ -77,7 +76,7 @@ fn journal(Message { time, service, line, .. }: &Message, cursor: Option<(u64, u
     format!("{cursor}__REALTIME_TIMESTAMP={time}\nservice_name={service}\nMESSAGE={line}\n\n").into()
 }
 
-/// A message in Forward mode: `[tag, [[time, record], ..], options]`.
+/// Encodes a message in Forward mode: `[tag, [[time, record], ..], options]`.
 fn forward(messages: &[Message], id: Option<u64>) -> Vec<u8> {
     let count = u16::try_from(messages.len()).expect("a few messages");
     let mut bytes = [&[0x93][..], &text("senders"), &[0xdc], &count.to_be_bytes()].concat();
@@ -99,7 +98,7 @@ fn chunk(id: u64) -> String {
     format!("chunk-{id}")
 }
 
-/// A MessagePack string.
+/// Encodes a MessagePack string.
 fn text(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len()).expect("senders write short texts");
     let head = if length < 32 { vec![0xa0 | length] } else { vec![0xd9, length] };
