@@ -1,15 +1,12 @@
-//! Proves blocks that another replica sealed or merged. They are held to what this replica knows by itself, as its own would be.
+//! Verifies blocks that another replica sealed or compacted against this replica's own digest.
 
 use bytes::Bytes;
 
 use super::ShardError;
-use super::seal::{Digest, SealedBlock, prove};
+use super::seal::{Digest, SealedBlock, check_span, join, prove};
 use crate::id::{Offset, ShardId};
 
-/// Decodes the blocks of a segment. They must hold the records from the first to the last of `offsets`, which have this digest. Blocking.
-///
-/// # Errors
-/// A block does not decode, or the records are others.
+/// Decodes the blocks of a segment and checks that they hold exactly the offsets `from` to `to`, with this digest. Blocking.
 pub fn prove_fetched(
     shard: ShardId,
     (from, to): (Offset, Offset),
@@ -17,8 +14,10 @@ pub fn prove_fetched(
     blocks: Vec<Bytes>,
 ) -> Result<Vec<SealedBlock>, ShardError> {
     let (mut found, rows) = (Digest::default(), to.0 - from.0 + 1);
-    let blocks = blocks.into_iter().map(|bytes| prove(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
+    let blocks: Vec<_> = blocks.into_iter().map(|bytes| prove(shard, bytes, &mut found)).collect::<Result<_, _>>()?;
     if found.rows == rows && (found.sum == digest || mutant!(FetchedOnlyCounted)) {
+        let span = blocks.iter().map(|block| block.summary).reduce(join);
+        check_span(shard, span, (from, to))?;
         return Ok(blocks);
     }
     Err(ShardError::Unproven { shard, rows, expected: digest, found_rows: found.rows, found: found.sum })
