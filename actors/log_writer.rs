@@ -39,12 +39,7 @@ pub enum LogWriterMessage {
         reply: Own<ReplicaMessage>,
     },
     /// Sent when a replica actor starts. Replies with the stored Raft log and drops pending requests of older incarnations.
-    Open {
-        shard: ShardId,
-        replica: ReplicaId,
-        incarnation: Incarnation,
-        reply: Own<ReplicaMessage>,
-    },
+    Open { shard: ShardId, replica: ReplicaId, incarnation: Incarnation, reply: Own<ReplicaMessage> },
     /// Allows the WAL to discard entries that a registered snapshot covers.
     Trim {
         shard: ShardId,
@@ -53,10 +48,7 @@ pub enum LogWriterMessage {
         through: Position,
     },
     /// Discards the Raft log of a permanently removed replica. No incarnation of the replica is running.
-    Forget {
-        shard: ShardId,
-        replica: ReplicaId,
-    },
+    Forget { shard: ShardId, replica: ReplicaId },
     /// Reads entries that are no longer in memory, for a slow follower.
     Read {
         shard: ShardId,

@@ -47,19 +47,9 @@ pub enum ConfigError {
         excerpt: String,
     },
     #[error("{file}: `{key}` is {}, but must be {}", measured(key, *value), bounds(key, *least, *most))]
-    Bounds {
-        file: String,
-        key: &'static str,
-        value: u64,
-        least: u64,
-        most: u64,
-    },
+    Bounds { file: String, key: &'static str, value: u64, least: u64, most: u64 },
     #[error("{file}: `replication` is {value}, but must be 1, 3 or 5 and at most the number of nodes ({nodes})")]
-    Replication {
-        file: String,
-        value: u32,
-        nodes: u64,
-    },
+    Replication { file: String, value: u32, nodes: u64 },
     #[error("{file}: two nodes have the same {what} `{value}`; it must be unique")]
     NodeTwice {
         file: String,
@@ -81,33 +71,22 @@ pub enum ConfigError {
         known: String,
     },
     /// The bind address cannot be derived from the cluster file, which has a host name instead of an IP address.
-    #[error("{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind")]
-    BindMissing {
-        file: String,
-        key: &'static str,
-        address: String,
-    },
+    #[error(
+        "{file}: this node's address in the cluster file, `{address}`, is a host name: set `{key}` to the address to bind"
+    )]
+    BindMissing { file: String, key: &'static str, address: String },
     /// An invalid issuer, grant or listener.
     #[error("{file}: {why}")]
-    Access {
-        file: String,
-        why: String,
-    },
+    Access { file: String, why: String },
     #[error("{file}: set both `tls.clients_certificate` and `tls.clients_key`, or neither")]
-    HalfCertificate {
-        file: String,
-    },
+    HalfCertificate { file: String },
     /// An unsecured listener would be reachable from the network.
     #[error(
         "{file}: `{key}` is {address}, which is reachable from other hosts, so {}. Run `millpond certs create` to secure the \
          cluster, or bind 127.0.0.1. On a trusted network, set `insecure = true` or start with `--insecure`",
         unsecured(key)
     )]
-    NotLoopback {
-        file: String,
-        key: &'static str,
-        address: SocketAddr,
-    },
+    NotLoopback { file: String, key: &'static str, address: SocketAddr },
 }
 
 impl ConfigError {

@@ -1,64 +1,34 @@
-//! The core of Millpond: what is true.
+//! The core of Millpond: pure, deterministic logic. Events go in and effects come out.
 //!
-//! Everything here is pure and deterministic: events in, effects out. The core has no clock, no randomness, no
-//! threads, no sockets and no log calls; it is told the time, handed its draws, and answers with effects that
-//! `millpond-actors` carries out. Read the rooms in this order:
+//! The core has no clock, randomness, threads, sockets or logging. The caller passes in the time and random numbers, and
+//! `millpond-actors` carries out the effects that the core returns.
 //!
-//! [`id`], [`time`], [`limits`] and [`memory`] name things and bound them; [`versioned`] is how values travel; [`label`], [`matcher`]
-//! and [`record`] are what users send and ask for; [`access`] says who may do what; [`reader`] tells files
-//! apart, [`protocol`] decodes bodies, and [`normalize`] makes records of what both extract;
-//! [`placement`], [`routing`] and [`cluster`] say where records live; [`link`] is how
-//! nodes talk; [`entry`] and [`consensus`] agree on an order; [`storage`] and [`block`] keep it, [`transfer`] copies it;
-//! [`shard`] applies it; [`merging`] says which of its segments become one; [`retention`] ends it; [`query`] finds what is left;
-//! [`backup`] keeps it elsewhere; [`config`] is what an operator may choose.
+//! The core is split into crates, one per directory of `src/` with a `Cargo.toml`, so that an edit rebuilds little. This crate
+//! re-exports them and holds the rest. A good order for reading:
+//!
+//! 1. [`id`], [`label`] and [`record`]: the data model. [`limits`] and [`memory`] bound it, and [`access`] authorizes requests.
+//! 2. [`protocol`], [`reader`] and [`normalize`]: how requests and files become records.
+//! 3. [`routing`], [`placement`] and [`cluster`]: which shard and nodes a record belongs to.
+//! 4. [`link`], [`entry`] and [`consensus`]: peer connections and Raft.
+//! 5. [`shard`], [`block`] and [`storage`]: the shard state machine and its files. [`merging`] plans compaction, [`retention`]
+//!    expires segments, and [`transfer`] copies them to a new replica.
+//! 6. [`query`]: LogQL.
+//! 7. [`backup`] and [`config`].
 
-/// Whether a planted bug is at work here; [`mutant::Mutant`] says which there are.
-#[cfg(debug_assertions)]
-#[macro_export]
-macro_rules! mutant {
-    ($name:ident) => {
-        $crate::mutant::is($crate::mutant::Mutant::$name)
-    };
-}
-
-/// Whether a planted bug is at work here: never in a release build.
-#[cfg(not(debug_assertions))]
-#[macro_export]
-macro_rules! mutant {
-    ($name:ident) => {
-        false
-    };
-}
-
-pub mod access;
 pub mod backup;
-pub mod block;
-pub mod class;
-pub mod cluster;
 pub mod config;
 pub mod consensus;
-mod encoding;
-pub mod entry;
-pub mod id;
-mod json;
-pub mod label;
-pub mod limits;
 pub mod link;
-pub mod matcher;
-pub mod memory;
-pub mod merging;
-#[cfg(debug_assertions)]
-pub mod mutant;
-pub mod normalize;
-pub mod placement;
-pub mod protocol;
-pub mod query;
-pub mod reader;
-pub mod record;
-pub mod retention;
-pub mod routing;
-pub mod shard;
-pub mod storage;
-pub mod time;
 pub mod transfer;
-pub mod versioned;
+
+pub use millpond_base::{
+    access, class, entry, id, label, limits, matcher, memory, merging, mutant, record, retention, routing, time,
+    versioned,
+};
+pub use millpond_block as block;
+pub use millpond_cluster as cluster;
+pub use millpond_decode::{normalize, protocol, reader};
+pub use millpond_placement as placement;
+pub use millpond_query as query;
+pub use millpond_shard as shard;
+pub use millpond_storage as storage;

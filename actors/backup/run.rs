@@ -45,7 +45,9 @@ pub enum RunError {
         why: String,
     },
     /// This node may not have the latest tokens and limits.
-    #[error("this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node")]
+    #[error(
+        "this node is not up to date with the metadata group, so it cannot back up tokens and limits: use another node"
+    )]
     Behind,
     #[error("the backup timed out after {:?}", limits::BACKUP_RUN_MAX)]
     TooLong,

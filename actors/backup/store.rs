@@ -59,16 +59,10 @@ pub enum StoreError {
         advice: &'static str,
     },
     #[error("cannot open {url}: {why}")]
-    Open {
-        url: String,
-        why: String,
-    },
+    Open { url: String, why: String },
     /// An object has invalid content.
     #[error("{url}: {source}")]
-    Content {
-        url: String,
-        source: Box<BackupError>,
-    },
+    Content { url: String, source: Box<BackupError> },
     #[error("{name} does not exist in {url}")]
     Missing {
         url: String,

@@ -68,7 +68,8 @@ impl CredentialsArgs {
             credentials = credentials.token(token.trim()).context("the token contains invalid characters")?;
         }
         if let Some(tenant) = &self.tenant {
-            credentials = credentials.tenant(tenant).with_context(|| format!("`{tenant}` is not a valid tenant name"))?;
+            credentials =
+                credentials.tenant(tenant).with_context(|| format!("`{tenant}` is not a valid tenant name"))?;
         }
         Ok(credentials)
     }

@@ -376,7 +376,10 @@ async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &C
     let deadline = Instant::now() + CATCH_WITHIN;
     let views = led_shards(client, &cluster.urls(), &traffic.shards()).await?;
     loop {
-        let busiest = views.iter().max_by_key(|view| traffic.unanswered(view.shard).len()).expect("at least one shard has a leader");
+        let busiest = views
+            .iter()
+            .max_by_key(|view| traffic.unanswered(view.shard).len())
+            .expect("at least one shard has a leader");
         let before = traffic.unanswered(busiest.shard);
         let node = busiest.leader.expect("shards without a leader were filtered out");
         if !before.is_empty() {
@@ -390,7 +393,11 @@ async fn kill_a_leader(cluster: &mut LocalCluster, traffic: &Traffic, client: &C
             }
             cluster.node(node).thaw()?;
         }
-        ensure!(Instant::now() < deadline, "timed out waiting for a request to shard {} to be in flight", busiest.shard);
+        ensure!(
+            Instant::now() < deadline,
+            "timed out waiting for a request to shard {} to be in flight",
+            busiest.shard
+        );
         sleep(Duration::from_millis(1)).await;
     }
 }

@@ -45,12 +45,10 @@ enum Command {
     #[command(after_help = "Example:\n  millpond node undrain 2")]
     Undrain(One),
     /// Permanently remove a drained node from the cluster
-    #[command(
-        after_help = r#"Example:
+    #[command(after_help = r#"Example:
   millpond node drain 2 && millpond node remove 2
 
-The ID of a removed node can never be reused."#
-    )]
+The ID of a removed node can never be reused."#)]
     Remove(One),
 }
 
@@ -208,7 +206,8 @@ impl Come {
     /// Fetches the new node's membership from an unauthenticated route, because a node has no tokens until it has joined.
     async fn membership(&self) -> Result<Membership> {
         let answer = fetch(&self.newcomer(), "/livez?format=json").await;
-        let answer = answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
+        let answer =
+            answer.with_context(|| format!("cannot get the identity of {}; check that it is running", self.node))?;
         match serde_json::from_slice(&answer) {
             Ok(membership) => Ok(membership),
             // Older versions respond with plain `ok`.
@@ -229,7 +228,8 @@ impl Come {
             return Ok((applicant, target));
         }
         let report = self.report().await;
-        let report = report.context("the node already belongs to a cluster; a new node needs an empty data directory")?;
+        let report =
+            report.context("the node already belongs to a cluster; a new node needs an empty data directory")?;
         check_cluster(&report, &target)?;
         Ok((report.applicant(), target))
     }
@@ -284,7 +284,10 @@ fn joined(node: &Applicant, membership: &Membership, cluster: &ClusterReport) ->
         return Look::Wait(format!("node {} does not know about node {id} yet", cluster.seen_from));
     };
     if member.store != node.store {
-        return Look::Wait(format!("node {} still has the old data directory of node {id} on record", cluster.seen_from));
+        return Look::Wait(format!(
+            "node {} still has the old data directory of node {id} on record",
+            cluster.seen_from
+        ));
     }
     let connected = ["connected", "self"].contains(&member.link.as_str());
     match (membership, connected) {
@@ -361,7 +364,11 @@ fn nowhere(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
 
 async fn undrain(args: &One) -> Result<()> {
     post(&args.nodes, &format!("/api/v1/nodes/{}/undrain", args.id), &json!({})).await?;
-    told(args.json, &json!({ "node": args.id, "draining": false }), &format!("node {} can hold replicas again", args.id))?;
+    told(
+        args.json,
+        &json!({ "node": args.id, "draining": false }),
+        &format!("node {} can hold replicas again", args.id),
+    )?;
     Ok(())
 }
 
@@ -477,7 +484,10 @@ mod tests {
             let nodes = [others(), vec![draining(replicas, votes)]].concat();
             drained(&ClusterReport { moves, ..a_cluster(nodes) }, 2, &mut most)
         };
-        assert_eq!(look(3, true, vec![]), Look::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned()));
+        assert_eq!(
+            look(3, true, vec![]),
+            Look::Wait("4 of 4 replicas left on node 2; no moves in progress".to_owned())
+        );
         let Look::Wait(said) = look(1, false, vec![a_move(2)]) else { panic!("the drain should still be in progress") };
         assert_eq!(said, "1 of 4 replicas left on node 2; shard-3 (copying a snapshot)");
         assert!(matches!(look(0, false, vec![a_move(2)]), Look::Wait(_)));
@@ -491,7 +501,9 @@ mod tests {
         let look = |others: &[u64], replicas| {
             let draining = MemberReport { state: "draining".to_owned(), ..a_member(2, replicas) };
             let nodes = others.iter().map(|id| a_member(*id, 3)).chain([draining]).collect();
-            let Look::Wait(said) = drained(&a_cluster(nodes), 2, &mut None) else { panic!("the drain should still be in progress") };
+            let Look::Wait(said) = drained(&a_cluster(nodes), 2, &mut None) else {
+                panic!("the drain should still be in progress")
+            };
             said
         };
         let said = look(&[1, 3], 3);

@@ -150,7 +150,10 @@ fn read_again(args: &Args, runs_with: &str) {
             if changed.is_empty() {
                 tracing::info!("the configuration is unchanged");
             } else {
-                tracing::info!(changed = changed.join(", "), "the configuration has changed; restart the node to apply it");
+                tracing::info!(
+                    changed = changed.join(", "),
+                    "the configuration has changed; restart the node to apply it"
+                );
             }
         }
         Err(error) => tracing::warn!(%error, "the configuration is invalid; the node keeps its current settings"),

@@ -50,13 +50,11 @@ enum Command {
     Move(Move),
     TransferLeader(TransferLeader),
     /// Check that all nodes agree on the leader of each shard
-    #[command(
-        after_help = r#"Example:
+    #[command(after_help = r#"Example:
   millpond shard split-brain-check --node http://10.0.0.1:3100
 
 Fails if two nodes lead a shard in the same term, if nodes disagree for longer than an election takes, or if a node does not
-respond."#
-    )]
+respond."#)]
     SplitBrainCheck(List),
 }
 

@@ -73,7 +73,10 @@ fn lines(status: &StatusReport, cluster: &ClusterReport, paint: Paint) -> String
     }
     for refused in &status.refused {
         let (records, ago) = (super::counted(refused.records, "records"), refused.seconds_ago);
-        let said = format!("{records} sent via {} not stored, most recently {ago} s ago: {}", refused.protocol, refused.reason);
+        let said = format!(
+            "{records} sent via {} not stored, most recently {ago} s ago: {}",
+            refused.protocol, refused.reason
+        );
         line("refused", &paint.level("warn", &said));
     }
     let mut roles: BTreeMap<String, usize> = BTreeMap::new();
@@ -112,7 +115,8 @@ fn disk(fill: &Fill) -> Option<String> {
 
 /// Describes the backup status. Returns `None` if no backup was scheduled or run.
 fn backup(report: &BackupReport) -> Option<String> {
-    let newest = report.last_success.map(|seconds| format!("last succeeded at {}", moment::format(seconds * 1_000_000_000)));
+    let newest =
+        report.last_success.map(|seconds| format!("last succeeded at {}", moment::format(seconds * 1_000_000_000)));
     let running = report
         .running
         .as_ref()

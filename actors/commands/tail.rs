@@ -82,7 +82,9 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
         };
         match message {
             Some(Ok(Message::Text(text))) => show(&text, &args, paint)?,
-            Some(Ok(Message::Close(Some(close)))) => bail!("the node closed the connection: {} {}", close.code, close.reason),
+            Some(Ok(Message::Close(Some(close)))) => {
+                bail!("the node closed the connection: {} {}", close.code, close.reason)
+            }
             Some(Ok(Message::Close(None))) | None => bail!("the node closed the connection"),
             Some(Ok(Message::Binary(_) | Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
             Some(Err(error)) => return Err(error).context("the connection to the node was lost"),

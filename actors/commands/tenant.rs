@@ -108,7 +108,10 @@ async fn set(args: Set) -> Result<()> {
     let Set { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
     let retention_seconds = retention.map(|kept| kept.as_secs());
     let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
-    ensure!(limits != TenantLimits::default(), "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`");
+    ensure!(
+        limits != TenantLimits::default(),
+        "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`"
+    );
     change(&nodes, tenant, Some(limits), json).await
 }
 

@@ -19,8 +19,7 @@ use super::{NodesArgs, ask};
 
 /// Create, list and revoke access tokens
 #[derive(ClapArgs, Debug)]
-#[command(
-    after_help = r#"Roles:
+#[command(after_help = r#"Roles:
   write     send records
   read      query records
   operate   inspect and change nodes and the cluster
@@ -34,8 +33,7 @@ Create the first token on a node's host, using that node's admin key:
 
 Clients send a token as `Authorization: Bearer TOKEN`, or as the Basic authentication password with any user name.
 
-Exit codes: 0 success, 1 failure."#
-)]
+Exit codes: 0 success, 1 failure."#)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,

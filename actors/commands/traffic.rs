@@ -157,7 +157,10 @@ impl Traffic {
             let body = body(&lines, stream, &request);
             let acknowledged = pusher.push(&body).await.context("sending the first record of a stream")?;
             let [shard] = acknowledged.shards[..] else {
-                bail!("a push of one stream was acknowledged by shards {:?}; expected exactly one", acknowledged.shards);
+                bail!(
+                    "a push of one stream was acknowledged by shards {:?}; expected exactly one",
+                    acknowledged.shards
+                );
             };
             stream.shard = shard;
             ledger.end(request.base, true);
@@ -349,7 +352,8 @@ impl Ledger {
 
     fn end(&mut self, base: u64, acknowledged: bool) {
         self.unanswered.remove(&base);
-        let at = self.requests.binary_search_by_key(&base, |request| request.base).expect("the request is in the ledger");
+        let at =
+            self.requests.binary_search_by_key(&base, |request| request.base).expect("the request is in the ledger");
         self.requests[at].acknowledged = acknowledged;
     }
 }
@@ -410,7 +414,10 @@ impl Counting {
     pub(crate) fn see(&mut self, shard: u32, record: &RecordView<'_>) {
         let number = record.line.rfind(TAG).and_then(|at| record.line[at + TAG.len()..].parse::<u64>().ok());
         let Some(number) = number.filter(|number| *number < self.seen.len() as u64) else {
-            self.alter(format!("shard {shard} offset {}: record was not sent by this run: {}", record.offset, record.line));
+            self.alter(format!(
+                "shard {shard} offset {}: record was not sent by this run: {}",
+                record.offset, record.line
+            ));
             return;
         };
         let at = self.requests.partition_point(|request| request.base <= number) - 1;

@@ -11,14 +11,16 @@ use super::admin::{cluster, post, told};
 
 /// Finish a rolling upgrade once every node runs the new version
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
+#[command(
+    after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
 Until you finish the upgrade, the cluster writes only formats that the previous version can read, so any node can be downgraded.
 
 Examples:
   millpond node list          show which nodes still need to be upgraded
   millpond upgrade finish     finish the upgrade; nodes can no longer be downgraded
 
-Exit codes: 0 the upgrade is finished, 1 it is not."#)]
+Exit codes: 0 the upgrade is finished, 1 it is not."#
+)]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,

@@ -37,10 +37,7 @@ pub enum FolderError {
     },
     /// The directory cannot be created or opened.
     #[error("cannot use the data directory {folder}: {source}")]
-    Unusable {
-        folder: PathBuf,
-        source: io::Error,
-    },
+    Unusable { folder: PathBuf, source: io::Error },
 }
 
 impl FolderError {

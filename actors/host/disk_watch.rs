@@ -105,7 +105,11 @@ fn tell(before: Mark, fill: &Fill) {
     match fill.mark {
         Mark::None => tracing::info!(used_percent = used, free_bytes, "disk usage is back below the warning watermark"),
         Mark::Warning if before == Mark::Refusing => {
-            tracing::warn!(used_percent = used, free_bytes, "ingest is accepted again; disk usage is still above the warning watermark");
+            tracing::warn!(
+                used_percent = used,
+                free_bytes,
+                "ingest is accepted again; disk usage is still above the warning watermark"
+            );
         }
         Mark::Warning => tracing::warn!(used_percent = used, free_bytes, "the disk is filling up"),
         Mark::Refusing => {

@@ -13,15 +13,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     #[error("{}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     #[error("{}: the file has {bytes} bytes, but a configuration file may have at most {FILE_BYTES_MAX}", path.display())]
-    TooLarge {
-        path: PathBuf,
-        bytes: u64,
-    },
+    TooLarge { path: PathBuf, bytes: u64 },
     /// The file's content is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -87,7 +81,11 @@ mod tests {
             let config = load(Some(&file), |_| {}).unwrap();
             let of_cluster = clusters.entry(file.parent().unwrap().to_owned()).or_default();
             *of_cluster = (config.cluster.fingerprint(), config.cluster.nodes.len(), std::mem::take(&mut of_cluster.2));
-            assert!(of_cluster.2.insert(config.node.data.clone()), "{}: another node uses the same data directory", file.display());
+            assert!(
+                of_cluster.2.insert(config.node.data.clone()),
+                "{}: another node uses the same data directory",
+                file.display()
+            );
             assert!(config.node.http.ip().is_loopback() && !config.node.insecure && !config.node.fault_injection);
         }
         let shape: Vec<(usize, usize)> = clusters.values().map(|(_, nodes, files)| (*nodes, files.len())).collect();

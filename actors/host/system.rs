@@ -95,8 +95,7 @@ struct LogThread;
 impl Drop for LogThread {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            MachineEnd
-                .halt(End::Log, "the WAL thread panicked; restart the node to recover the durable state");
+            MachineEnd.halt(End::Log, "the WAL thread panicked; restart the node to recover the durable state");
         }
     }
 }

@@ -23,10 +23,7 @@ const FILTER: &str = "info,ractor=warn,ractor_cluster=warn";
 pub enum TelemetryError {
     /// The filter is malformed.
     #[error("{FILTER_VARIABLE}={text}: {source}; use for example info,millpond_actors=debug")]
-    Filter {
-        text: String,
-        source: tracing_subscriber::filter::ParseError,
-    },
+    Filter { text: String, source: tracing_subscriber::filter::ParseError },
     /// A global subscriber is already installed.
     #[error("telemetry was started twice")]
     Started,

@@ -28,10 +28,7 @@ use crate::site::memory::Charge;
 #[derive(Debug)]
 pub enum Event {
     /// A request was decoded, routed and encoded, or was rejected.
-    Prepared {
-        request: u64,
-        outcome: Result<Prepared, ProtocolError>,
-    },
+    Prepared { request: u64, outcome: Result<Prepared, ProtocolError> },
     /// An in-flight entry completed.
     Landed {
         /// The in-flight id of the entry.
@@ -54,17 +51,13 @@ pub(super) enum Effect {
         payload: Bytes,
     },
     /// Respond to the listener that is waiting for a request.
-    Answer {
-        request: u64,
-        landing: Landing,
-    },
+    Answer { request: u64, landing: Landing },
     /// Count a duplicate part in the metrics.
     Duplicate,
 }
 
 /// The error message for writes that arrive before the cluster has formed.
-pub const NOT_FORMED: &str =
-    "the cluster has not formed yet; run `millpond status` to see which nodes are missing, then retry the whole request";
+pub const NOT_FORMED: &str = "the cluster has not formed yet; run `millpond status` to see which nodes are missing, then retry the whole request";
 
 /// This node's view of the cluster at the time of an event.
 pub(super) trait Surroundings {

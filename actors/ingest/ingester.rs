@@ -28,10 +28,7 @@ use crate::supervision::{Actor, ActorError, Own};
 
 pub enum IngesterMessage {
     /// Submits a request.
-    Submit {
-        submission: Submission,
-        reply: RpcReplyPort<Landing>,
-    },
+    Submit { submission: Submission, reply: RpcReplyPort<Landing> },
     /// Passes an event to the dispatcher.
     Happened(Event),
 }

@@ -198,7 +198,9 @@ mod tests {
         [(3, true), (1, false), (2, false), (4, false)].into_iter().for_each(|(at, some)| lane.put(part(at, 9, some)));
         let mut next = || {
             let (carried, payload) = lane.take_entry(1 << 20);
-            let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("expected a batch command") };
+            let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else {
+                panic!("expected a batch command")
+            };
             assert_eq!(subs.len(), carried.len());
             (carried.iter().map(|carried| carried.place).collect::<Vec<_>>(), in_part)
         };

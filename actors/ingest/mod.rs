@@ -175,7 +175,10 @@ impl fmt::Display for Beyond {
     /// Writes the reason, then one line per listed stream.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.before {
-            writeln!(f, "this request was already stored, except for the records of streams over the tenant's stream limit")?;
+            writeln!(
+                f,
+                "this request was already stored, except for the records of streams over the tenant's stream limit"
+            )?;
         }
         if self.records == 0 {
             return Ok(());
@@ -216,7 +219,8 @@ pub struct Gate {
 }
 
 /// The error message for records that would exceed the stream limit.
-pub const TOO_MANY_STREAMS: &str = "the tenant would exceed its limit of streams per shard; use fewer label values, or see `millpond tenant list`";
+pub const TOO_MANY_STREAMS: &str =
+    "the tenant would exceed its limit of streams per shard; use fewer label values, or see `millpond tenant list`";
 
 /// The error message for a request that does not fit in the request memory pool.
 pub const NO_ROOM: &str = "too many bytes are waiting to be replicated; slow down";
@@ -275,8 +279,7 @@ impl Gate {
         let (reply, landing) = oneshot();
         let sent = self.ingesters[ingester].cast(IngesterMessage::Submit { submission, reply: reply.into() });
         let landing = if sent.is_ok() { landing.await.ok() } else { None };
-        landing.unwrap_or_else(|| {
-            Landing::of(Verdict::Unavailable("the ingester was restarted; retry the whole request"))
-        })
+        landing
+            .unwrap_or_else(|| Landing::of(Verdict::Unavailable("the ingester was restarted; retry the whole request")))
     }
 }

@@ -331,7 +331,10 @@ mod tests {
         let ((ours, shown), (other, _)) = (key("one"), key("one"));
         let claims = json!({"iss": "https://login.example", "aud": "millpond", "exp": NOW + 60, "sub": "ann"});
         let token = signed(&ours, "one", &claims);
-        assert!(matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })), "the keys are not loaded yet");
+        assert!(
+            matches!(identify(&issuers, &token), Err(AccessError::KeysUnread { .. })),
+            "the keys are not loaded yet"
+        );
         issuers.learn(0, JwkSet { keys: vec![shown] });
         for _ in 0..2 {
             let ann = identify(&issuers, &token).unwrap();

@@ -125,7 +125,8 @@ impl Issuers {
         let known = self.for_people().find(|known| known.issuer.issuer == issuer).ok_or(SignInError::Unknown)?;
         let _place = self.sign_ins.try_acquire().map_err(|_| SignInError::Busy)?;
         let found = known.endpoints.borrow().clone();
-        let (endpoints, client) = found.ok_or_else(|| SignInError::Away("its discovery document has not been fetched yet".to_owned()))?;
+        let (endpoints, client) =
+            found.ok_or_else(|| SignInError::Away("its discovery document has not been fetched yet".to_owned()))?;
         let mut request = client
             .post(&endpoints.token_endpoint)
             .header("content-type", "application/x-www-form-urlencoded")

@@ -136,10 +136,7 @@ pub enum CallError {
     Timeout(NodeId),
     /// The node responded with an error.
     #[error("node {node} answered with fault {code:?}", code = fault.code)]
-    Fault {
-        node: NodeId,
-        fault: Fault,
-    },
+    Fault { node: NodeId, fault: Fault },
 }
 
 impl CallError {

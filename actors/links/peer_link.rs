@@ -37,10 +37,7 @@ pub enum PeerLinkMessage {
     /// Sends the handshake payload, after a short delay that batches changes.
     Tell,
     /// A frame arrived from the peer.
-    Frame {
-        header: Box<Header>,
-        payload: Bytes,
-    },
+    Frame { header: Box<Header>, payload: Bytes },
     /// Sends a Raft message.
     Raft {
         shard: ShardId,

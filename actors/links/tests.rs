@@ -218,7 +218,10 @@ impl Site {
     async fn peers_are(&self, peers: &[u64]) {
         let mut known = self.links.known();
         let wanted = |known: &Known| known.addresses().keys().map(|node| node.0).eq(peers.iter().copied());
-        tokio::time::timeout(Duration::from_secs(5), known.wait_for(wanted)).await.expect("timed out waiting for the peer set").unwrap();
+        tokio::time::timeout(Duration::from_secs(5), known.wait_for(wanted))
+            .await
+            .expect("timed out waiting for the peer set")
+            .unwrap();
     }
 }
 
@@ -270,7 +273,10 @@ async fn pair() -> (Arc<Wire>, Site, Site) {
 async fn reach(end: &Site, peer: u64, state: &PeerState) {
     let mut report = end.links.watch(NodeId(peer)).unwrap();
     let reached = report.wait_for(|report| report.state == *state);
-    tokio::time::timeout(Duration::from_secs(30), reached).await.expect("timed out waiting for the link state").unwrap();
+    tokio::time::timeout(Duration::from_secs(30), reached)
+        .await
+        .expect("timed out waiting for the link state")
+        .unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,10 +29,7 @@ pub enum GovernError {
     NoLeader,
     /// The leader is unreachable. Nothing was proposed.
     #[error("cannot reach node {node}, the leader of the metadata group: {why}; nothing was changed, try again")]
-    Unreached {
-        node: NodeId,
-        why: CallError,
-    },
+    Unreached { node: NodeId, why: CallError },
     /// The leader has too many pending entries or a full disk. Nothing was proposed.
     #[error("the leader of the metadata group is overloaded or its disk is full; nothing was changed, try again")]
     Busy,
@@ -44,10 +41,7 @@ pub enum GovernError {
     Unknown,
     /// The leader does not support the command.
     #[error("node {node}, the leader of the metadata group, rejected the command: {why}")]
-    NotTaken {
-        node: NodeId,
-        why: String,
-    },
+    NotTaken { node: NodeId, why: String },
 }
 
 impl GovernError {
@@ -128,7 +122,8 @@ fn failed(node: NodeId, error: CallError) -> Attempt {
             Attempt::Over(Err(GovernError::NotTaken { node, why }))
         }
         CallError::Fault { fault: Fault { code: FaultCode::UnknownMethod, .. }, .. } => {
-            let why = "it runs an older build that does not accept forwarded commands; send the command to it directly".to_owned();
+            let why = "it runs an older build that does not accept forwarded commands; send the command to it directly"
+                .to_owned();
             Attempt::Over(Err(GovernError::NotTaken { node, why }))
         }
         error if error.is_certainly_unsent() => Attempt::Again(GovernError::Unreached { node, why: error }),

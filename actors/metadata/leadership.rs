@@ -20,31 +20,18 @@ use crate::site::Site;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HandOverError {
     #[error("{shard} has no known leader; try again")]
-    NoLeader {
-        shard: ShardId,
-    },
+    NoLeader { shard: ShardId },
     #[error("node {node} is no longer the leader of {shard}; try again")]
-    NotLeader {
-        node: NodeId,
-        shard: ShardId,
-    },
+    NotLeader { node: NodeId, shard: ShardId },
     #[error("node {node} has no voting replica of {shard}")]
-    NotHeld {
-        node: NodeId,
-        shard: ShardId,
-    },
-    #[error("node {node} cannot lead {shard} now: it is disconnected, far behind or shutting down, or its disk is full")]
-    Unfit {
-        node: NodeId,
-        shard: ShardId,
-    },
+    NotHeld { node: NodeId, shard: ShardId },
+    #[error(
+        "node {node} cannot lead {shard} now: it is disconnected, far behind or shutting down, or its disk is full"
+    )]
+    Unfit { node: NodeId, shard: ShardId },
     /// The call to the leader failed or its response could not be decoded.
     #[error("cannot reach node {node}, the leader of {shard}: {why}; try again")]
-    Unreached {
-        node: NodeId,
-        shard: ShardId,
-        why: String,
-    },
+    Unreached { node: NodeId, shard: ShardId, why: String },
 }
 
 impl HandOverError {
@@ -85,7 +72,9 @@ pub fn serve(site: &Site, body: &Bytes, answer: Answer) {
             let outcome = hand_over_here(site, shard, to);
             Ok(rmp_serde::to_vec(&outcome).expect("serializing plain data cannot fail").into())
         }
-        Err(_) => Err(Fault::application(Bytes::from_static(b"cannot decode the request: expected a shard id and a node id"))),
+        Err(_) => {
+            Err(Fault::application(Bytes::from_static(b"cannot decode the request: expected a shard id and a node id")))
+        }
     };
     answer.send(outcome);
 }

@@ -34,9 +34,7 @@ pub(super) enum QuerierMessage {
         ask: Ask,
     },
     /// Cancels a query.
-    Leave {
-        ticket: u64,
-    },
+    Leave { ticket: u64 },
     /// A shard read completed.
     Found {
         ticket: u64,
@@ -45,9 +43,7 @@ pub(super) enum QuerierMessage {
         outcome: Result<Box<ShardAnswer>, QueryError>,
     },
     /// A query reached its deadline.
-    Expired {
-        ticket: u64,
-    },
+    Expired { ticket: u64 },
 }
 
 /// A query submitted to a querier.

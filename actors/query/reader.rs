@@ -428,7 +428,10 @@ impl Reader {
                 Ok(part) => return Ok(part),
                 Err(Refusal::Failed { error: QueryError::Damaged { .. }, .. }) => {}
                 Err(Refusal::Failed { error, .. }) => return Err(error),
-                Err(Refusal::NotNow(why)) => unreached = Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}")),
+                Err(Refusal::NotNow(why)) => {
+                    unreached =
+                        Some(format!("{damage}; node {node} may have an intact replica but could not be read: {why}"))
+                }
             }
         }
         Err(unreached.map_or(damage, |why| QueryError::Unavailable { shard, why }))

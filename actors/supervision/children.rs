@@ -209,7 +209,8 @@ impl Children {
             match child.phase {
                 Phase::Starting(start) => start.abort(),
                 Phase::Running(cell) | Phase::Leaving(cell, _) => {
-                    let stopped = cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
+                    let stopped =
+                        cell.stop_and_wait(Some("the supervisor is stopping".to_owned()), Some(STOP_WAIT)).await;
                     if let Err(error) = stopped {
                         tracing::warn!(actor = %child.spec.record.name(), %error, "actor did not stop in time");
                     }

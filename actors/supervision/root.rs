@@ -37,7 +37,9 @@ impl Root {
 
     /// Waits for the root to exit.
     pub async fn outcome(&mut self) -> Outcome {
-        (&mut self.outcome).await.unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
+        (&mut self.outcome)
+            .await
+            .unwrap_or_else(|_| Outcome::Failed("the root's monitor stopped unexpectedly".to_owned()))
     }
 }
 

@@ -84,10 +84,7 @@ pub enum CrashRefused {
         near: Vec<String>,
     },
     #[error("{name} is {state}; only a running actor can be crashed")]
-    NotRunning {
-        name: String,
-        state: ActorState,
-    },
+    NotRunning { name: String, state: ActorState },
 }
 
 fn near_names(near: &[String]) -> String {

@@ -9,10 +9,7 @@ use rustls::{AlertDescription, CertificateError, Error};
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("{file}: {source}")]
-    Read {
-        file: String,
-        source: io::Error,
-    },
+    Read { file: String, source: io::Error },
     /// The file lacks the expected PEM section.
     #[error("{file}: found no {what} in PEM format (`-----BEGIN ...-----`)")]
     Without {
@@ -22,23 +19,13 @@ pub enum TlsError {
     },
     /// The file is malformed or too large.
     #[error("{file}: {why}")]
-    Damaged {
-        file: String,
-        why: String,
-    },
+    Damaged { file: String, why: String },
     /// The key belongs to another certificate, or its type is unsupported.
     #[error("cannot use certificate {certificate} with key {key}: {source}")]
-    Unfit {
-        certificate: String,
-        key: String,
-        source: Error,
-    },
+    Unfit { certificate: String, key: String, source: Error },
     /// The file cannot be used as a CA.
     #[error("{file}: {why}")]
-    Authority {
-        file: String,
-        why: String,
-    },
+    Authority { file: String, why: String },
     /// The cluster name is not valid in a DNS name.
     #[error("`{name}` is not a valid certificate name: use only letters, digits and `-` in the cluster name")]
     Name {

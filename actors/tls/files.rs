@@ -50,7 +50,8 @@ fn certificates(file: &str, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>
 
 /// Returns the expiry of the first certificate.
 fn expiry(file: &str, certificates: &[CertificateDer<'_>]) -> Result<Expiry, TlsError> {
-    let damaged = || TlsError::Damaged { file: file.to_owned(), why: "a certificate in this file cannot be read".to_owned() };
+    let damaged =
+        || TlsError::Damaged { file: file.to_owned(), why: "a certificate in this file cannot be read".to_owned() };
     let at = certificates.first().and_then(|first| shown::expires(first)).ok_or_else(damaged)?;
     Ok(Expiry { file: file.to_owned(), at })
 }

@@ -320,7 +320,9 @@ async fn listen(listener: TcpListener, shared: Arc<Shared>, connector: Own<Conne
             let welcoming = welcome(stream, &shared, &connector);
             match tokio::time::timeout(DIAL_DEADLINE, welcoming).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error @ DialError::Tls(_))) => tracing::warn!(%from, %error, "rejected a connection from a node"),
+                Ok(Err(error @ DialError::Tls(_))) => {
+                    tracing::warn!(%from, %error, "rejected a connection from a node")
+                }
                 Ok(Err(error)) => tracing::debug!(%from, %error, "incoming peer connection failed"),
                 Err(_) => tracing::debug!("timed out waiting for the preamble of a peer connection"),
             }

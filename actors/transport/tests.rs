@@ -499,7 +499,10 @@ fn removed_node_is_disconnected_and_cannot_reconnect() {
         stayer.tell(&format!("remove {goes}"));
         stayer.hear(&format!("changed {goes} Closed"), WAIT);
         let unreachable = |node| format!("call failed Unreachable(NodeId({node}))");
-        assert!(stayer.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)), "the removed node should be unreachable");
+        assert!(
+            stayer.ask(&format!("call {goes}"), "call").starts_with(&unreachable(goes)),
+            "the removed node should be unreachable"
+        );
         // The remaining node closes the session before the removed node's failure detector times out.
         goer.sees(STRANGER);
         goer.hear(&format!("changed {stays} Suspected"), WAIT);
@@ -508,6 +511,9 @@ fn removed_node_is_disconnected_and_cannot_reconnect() {
         goer = start(goes, 2, &addresses);
         goer.sees(STRANGER);
         assert_eq!(stayer.ask("reports", "reports"), "reports []");
-        assert!(goer.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)), "the removed node should have no route");
+        assert!(
+            goer.ask(&format!("call {stays}"), "call").starts_with(&unreachable(stays)),
+            "the removed node should have no route"
+        );
     }
 }

@@ -18,17 +18,10 @@ pub enum BackupError {
     },
     /// An object was written by a newer version.
     #[error("{name} has format version {found}, but this build reads version {known}: use a newer millpond")]
-    Version {
-        name: String,
-        found: u64,
-        known: u64,
-    },
+    Version { name: String, found: u64, known: u64 },
     /// A segment cannot be opened, or one of its blocks fails its checksum.
     #[error("{name}: {source}")]
-    Segment {
-        name: String,
-        source: SegmentError,
-    },
+    Segment { name: String, source: SegmentError },
     /// A block cannot be decoded.
     #[error("{name} is damaged in block {block}: {source}")]
     Block {

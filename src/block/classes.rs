@@ -6,11 +6,13 @@
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::mutant;
+
 use super::fields::{Fields, Form, malformed};
 use super::tallies::Tallies;
 use super::values::Values;
 use super::{BlockError, once};
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// The most dictionary code combinations whose classes are cached per stream. Above this, each row is classified separately.
 const COMBINATIONS_MAX: usize = 1 << 12;

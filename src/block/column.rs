@@ -3,7 +3,7 @@
 //! Varints are LEB128. Signed varints are zigzag-encoded first. Both formats have these columns:
 //!
 //! ```text
-//!   streams  each stream, as encoded by crate::record::Stream
+//!   streams  each stream, as encoded by millpond_base::record::Stream
 //!   runs     pairs of varints, in row order: stream index, number of consecutive rows
 //! ```
 //!
@@ -32,6 +32,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use millpond_base::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
+use millpond_base::record::Stream;
+
 use super::BlockError;
 use super::fields::{FieldsEncoder, read_names};
 use super::frame::{Column, Container, Deflate, Head};
@@ -39,8 +42,6 @@ use super::minutes;
 use super::planes::{Layout, Planes};
 use super::rows::Metadata;
 use super::text::{self, Line, TextEncoder};
-use crate::limits::{BLOCK_ROWS_MAX, METADATA_FIELDS_MAX};
-use crate::record::Stream;
 
 /// Accumulates the header statistics and stream runs that both formats store.
 #[derive(Debug, Default)]

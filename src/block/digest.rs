@@ -8,11 +8,11 @@
 //!   per metadata field: u32 length and bytes of the name, then of the value
 //! ```
 
+use millpond_base::record::put_text;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::rows::Rows;
 use super::values::SLACK;
-use crate::record::put_text;
 
 /// The number of rows serialized before any is hashed. Reading bytes right after writing them in small pieces stalls the CPU.
 const HASHED_TOGETHER: usize = 32;

@@ -1,16 +1,13 @@
 //! Errors from reading blocks. A block that fails to decode is corrupt, and another replica should have an intact one.
 
-use crate::class::Class;
+use millpond_base::class::Class;
 
 /// An error from reading or decoding a block.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     /// The block is truncated.
     #[error("block is truncated: {have} of {need} bytes")]
-    Cut {
-        have: usize,
-        need: usize,
-    },
+    Cut { have: usize, need: usize },
     /// The data is not a block, or is the wrong kind of block.
     #[error("not a block of kind {kind}")]
     NotABlock {
@@ -18,11 +15,10 @@ pub enum BlockError {
         kind: u8,
     },
     /// The block uses an unsupported format version.
-    #[error("unsupported block format version {found} (this build reads version {known}): run the version that wrote it")]
-    Version {
-        found: u8,
-        known: u8,
-    },
+    #[error(
+        "unsupported block format version {found} (this build reads version {known}): run the version that wrote it"
+    )]
+    Version { found: u8, known: u8 },
     /// The data changed after it was written.
     #[error("block checksum does not match in {part}")]
     Checksum {

@@ -17,6 +17,7 @@
 use std::cell::OnceCell;
 use std::ops::Range;
 
+use millpond_base::limits::{BLOCK_FIELDS_MAX, BLOCK_INFLATED_BYTES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::column::{Reader, put};
@@ -28,7 +29,6 @@ use super::rows::Metadata;
 use super::tallies::{self, Tallies};
 use super::values::{self, Cursor, FEW_VALUES, Interner, Shape, Stored, Stores, TextsIn, Value, Values};
 use super::{BlockError, once};
-use crate::limits::{BLOCK_FIELDS_MAX, BLOCK_INFLATED_BYTES_MAX};
 
 /// The columns that hold field values.
 static VALUES: values::Columns = values::Columns {

@@ -26,12 +26,13 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::limits::{
+    BATCH_RAW_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_INFLATED_BYTES_MAX, BLOCK_ROWS_MAX,
+};
+use millpond_base::mutant;
 use zstd::zstd_safe::CParameter;
 
 use super::{BlockError, once};
-use crate::limits::{
-    BATCH_RAW_BYTES_MAX, BLOCK_FRAME_RAW_BYTES_MAX, BLOCK_FRONT_BYTES, BLOCK_INFLATED_BYTES_MAX, BLOCK_ROWS_MAX,
-};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"MPBK");
 const VERSION: u8 = 3;
@@ -528,7 +529,8 @@ impl Deflate {
             out.reserve(zstd::zstd_safe::compress_bound(piece.len()));
             let mut behind = Cursor::new(&mut *out);
             behind.set_position(start as u64);
-            let stored = self.context.compress_to_buffer(piece, &mut behind).expect("the buffer is sized for the worst case");
+            let stored =
+                self.context.compress_to_buffer(piece, &mut behind).expect("the buffer is sized for the worst case");
             if stored < piece.len() - piece.len() / 16 {
                 return ZSTD;
             }

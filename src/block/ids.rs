@@ -119,7 +119,9 @@ impl Ids {
             let sum = sum(bucket, number, buckets);
             bucket[BUCKET - 4..].copy_from_slice(&sum.to_le_bytes());
         }
-        filter.extend_from_slice(&u32::try_from(buckets).expect("there are fewer buckets than bytes in a block").to_le_bytes());
+        filter.extend_from_slice(
+            &u32::try_from(buckets).expect("there are fewer buckets than bytes in a block").to_le_bytes(),
+        );
         filter
     }
 

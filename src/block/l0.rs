@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::limits::BATCH_ROWS_MAX;
+use millpond_base::record::StreamRecords;
 
 use super::BlockError;
 use super::column::{self, BatchColumns};
 use super::frame::{self, Container, Deflate};
 use super::records::Records;
 use super::rows::{Projection, Rows, Stream, Summary};
-use crate::limits::BATCH_ROWS_MAX;
-use crate::record::StreamRecords;
 
 const KIND: u8 = 0;
 /// The zstd level. Higher levels cost more than they save in the Raft log, and levels below 1 compress at least 20% worse.

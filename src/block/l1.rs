@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 use super::BlockError;
 use super::column::{self, SealedColumns};
@@ -13,7 +14,6 @@ use super::frame::{BlockBytes, Container, Deflate};
 use super::records::Records;
 use super::rows::{Projection, Rows, Stream, Summary};
 use super::text::{CutLines, Line, Text};
-use crate::limits::{BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_ROWS_MAX};
 
 const KIND: u8 = 1;
 /// The zstd level. On real logs sorted by stream, level 3 saves 4% over level 1.

@@ -3,11 +3,11 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-pub use crate::record::{Stream, Summary};
+pub use millpond_base::record::{Stream, Summary};
 
 use super::BlockError;
 use super::digest::digest;
-use crate::label::Labels;
+use millpond_base::label::Labels;
 
 /// The columns to decode in addition to streams, offsets and timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -151,7 +151,7 @@ impl Rows {
     }
 
     /// Returns the rows in `picked`, in the given order.
-    pub(crate) fn pick(&self, picked: &[usize]) -> Self {
+    pub fn pick(&self, picked: &[usize]) -> Self {
         let lines = self.lines.as_ref().map(|_| {
             let mut text = String::with_capacity(picked.iter().map(|row| self.line(*row).len()).sum());
             let ends = picked.iter().map(|row| {

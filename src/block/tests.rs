@@ -1,4 +1,6 @@
 use bytes::Bytes;
+use millpond_base::label::Labels;
+use millpond_base::record::{Record, StreamRecords, Text, put_text};
 use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -6,8 +8,6 @@ use super::l0::{self, L0};
 use super::l1::{self, L1};
 use super::picked::Picked;
 use super::rows::{Projection, Rows, Stream};
-use crate::label::Labels;
-use crate::record::{Record, StreamRecords, Text, put_text};
 
 fn text() -> impl Strategy<Value = String> {
     prop_oneof![
@@ -35,8 +35,9 @@ fn streams() -> impl Strategy<Value = Vec<StreamRecords>> {
     let labels = prop::collection::vec(("[a-d]", "[x-z]{0,2}"), 0..3).prop_map(Labels::new);
     let stream = (labels, prop::collection::vec(record(), 0..12))
         .prop_map(|(labels, records)| StreamRecords { labels, records });
-    prop::collection::vec(stream, 1..5)
-        .prop_filter("a batch has at least one record", |streams| streams.iter().any(|stream| !stream.records.is_empty()))
+    prop::collection::vec(stream, 1..5).prop_filter("a batch has at least one record", |streams| {
+        streams.iter().any(|stream| !stream.records.is_empty())
+    })
 }
 
 type Flat = (String, Labels, u64, Record);
@@ -232,12 +233,12 @@ fn small_batch() -> Bytes {
 fn newer_format_version_is_a_fatal_error() {
     let error = L0::open(super::frame::with_head(small_batch(), 4, &[4])).unwrap_err();
     assert_eq!(error, super::BlockError::Version { found: 4, known: 3 });
-    assert_eq!(error.class(), crate::class::Class::Fatal);
+    assert_eq!(error.class(), millpond_base::class::Class::Fatal);
 }
 
 #[test]
 fn header_with_an_excessive_raw_size_is_rejected() {
-    let most = crate::limits::BATCH_RAW_BYTES_MAX as u64;
+    let most = millpond_base::limits::BATCH_RAW_BYTES_MAX as u64;
     let told = |raw: u64| L0::open(super::frame::with_head(small_batch(), 48, &raw.to_le_bytes()));
     assert_eq!(told(most).unwrap().summary(0).raw_bytes, most);
     let malformed = super::BlockError::Malformed { part: "raw bytes" };

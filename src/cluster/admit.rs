@@ -1,9 +1,11 @@
 //! Applies the commands that change access tokens and tenant limits.
 
+use millpond_base::access::{Grant, Operation, Role, TenantLimits, Token, TokenHash, check_tenant};
+use millpond_base::id::Level;
+use millpond_base::limits;
+use millpond_base::mutant;
+
 use super::{Applied, Cluster, Command, CommandRefusal};
-use crate::access::{Grant, Operation, Role, TenantLimits, Token, TokenHash, check_tenant};
-use crate::id::Level;
-use crate::limits;
 
 type Outcome = Result<Applied, CommandRefusal>;
 
@@ -96,8 +98,8 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::AccessError;
-    use crate::cluster::tests::{apply, placed_on};
+    use crate::tests::{apply, placed_on};
+    use millpond_base::access::AccessError;
 
     fn token(name: &str) -> Token {
         let grant = Grant { roles: [Role::Read].into(), tenants: ["acme".to_owned()].into(), matchers: Vec::new() };
@@ -131,7 +133,11 @@ mod tests {
         let mut cluster = raised();
         let before = cluster.encode();
         assert_eq!(apply(&mut cluster, &create(1, token("ci"))), Applied::AccessChanged);
-        assert_eq!(apply(&mut cluster, &create(1, token("ci"))), Applied::Nothing, "a duplicate command must be a no-op");
+        assert_eq!(
+            apply(&mut cluster, &create(1, token("ci"))),
+            Applied::Nothing,
+            "a duplicate command must be a no-op"
+        );
         assert_eq!(refused(&mut cluster, &create(2, token("ci"))), CommandRefusal::TokenUsed { name: "ci".to_owned() });
         assert!(cluster.access().identify(&TokenHash([1; 32]), 5).is_ok());
         assert_eq!(Cluster::decode(&cluster.encode()).unwrap(), cluster);

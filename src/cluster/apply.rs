@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
+use millpond_base::limits;
+use millpond_base::mutant;
+use millpond_placement::{MemberState, Move, MoveId, MoveReason, Placement, ReplicaIds, Seat, ShardMap};
+
 use super::{Applied, Cluster, Command, CommandRefusal, Formed, Member, cluster_id};
-use crate::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
-use crate::limits;
-use crate::placement::{MemberState, Move, MoveId, MoveReason, Placement, ReplicaIds, Seat, ShardMap};
 
 type Outcome = Result<Applied, CommandRefusal>;
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use millpond_base::access::{TenantLimits, Token, TokenHash};
+use millpond_base::class::Class;
+use millpond_base::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
+use millpond_base::limits;
+use millpond_placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterError, Member, decode, encode};
-use crate::access::{TenantLimits, Token, TokenHash};
-use crate::class::Class;
-use crate::id::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, StoreId};
-use crate::limits;
-use crate::placement::{MemberState, Move, MoveId, MoveReason, PlacementError, ShardMap};
 
 /// A change to the replicated state. Add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,13 +40,9 @@ pub enum Command {
         expects: Epoch,
     },
     /// Finishes a move whose Raft membership change is complete, and updates the placement.
-    EndMove {
-        id: MoveId,
-    },
+    EndMove { id: MoveId },
     /// Cancels an unconfirmed move and discards its joining replica.
-    CancelMove {
-        id: MoveId,
-    },
+    CancelMove { id: MoveId },
     /// Adds a node to the cluster.
     AddNode {
         /// An id that has never been used.
@@ -59,17 +55,11 @@ pub enum Command {
         zone: String,
     },
     /// Starts moving all replicas off a node.
-    DrainNode {
-        node: NodeId,
-    },
+    DrainNode { node: NodeId },
     /// Stops draining a node.
-    UndrainNode {
-        node: NodeId,
-    },
+    UndrainNode { node: NodeId },
     /// Permanently removes a node that has no replicas.
-    RemoveNode {
-        node: NodeId,
-    },
+    RemoveNode { node: NodeId },
     /// Records that a node has a new data directory, and marks its previous replicas as lost.
     ReplaceStore {
         node: NodeId,
@@ -82,9 +72,7 @@ pub enum Command {
         copies: u32,
     },
     /// Records that the joining replica has caught up. The group may then change its voters, and the move can no longer be cancelled.
-    ConfirmMove {
-        id: MoveId,
-    },
+    ConfirmMove { id: MoveId },
     /// Extends a confirmed removal to a dead replica that would otherwise block it.
     WidenMove {
         id: MoveId,
@@ -92,9 +80,7 @@ pub enum Command {
         remove: NodeId,
     },
     /// Raises the cluster version once every node supports it. Nodes cannot be downgraded afterwards.
-    RaiseLevel {
-        level: Level,
-    },
+    RaiseLevel { level: Level },
     /// Creates an access token.
     CreateToken {
         /// The hash by which the token is looked up.
@@ -102,9 +88,7 @@ pub enum Command {
         token: Token,
     },
     /// Revokes an access token.
-    RevokeToken {
-        name: String,
-    },
+    RevokeToken { name: String },
     /// Sets the limits of a tenant.
     SetTenant {
         tenant: String,
@@ -152,9 +136,7 @@ pub enum Applied {
     /// Nothing changed: the entry was a new leader's empty entry, or the command was already in effect.
     Nothing,
     /// The cluster was formed.
-    Formed {
-        cluster: ClusterId,
-    },
+    Formed { cluster: ClusterId },
     /// The shards were placed.
     Placed {
         /// The epoch of the new shard map.
@@ -172,22 +154,13 @@ pub enum Applied {
         epoch: Epoch,
     },
     /// A move was confirmed, so its group may change its voters.
-    Confirmed {
-        confirmed: Move,
-    },
+    Confirmed { confirmed: Move },
     /// A removal was extended to a second replica.
-    Widened {
-        widened: Move,
-    },
+    Widened { widened: Move },
     /// A move was cancelled.
-    Cancelled {
-        cancelled: Move,
-    },
+    Cancelled { cancelled: Move },
     /// A node was added or its membership state changed.
-    NodeChanged {
-        node: NodeId,
-        state: MemberState,
-    },
+    NodeChanged { node: NodeId, state: MemberState },
     /// A node's data directory was replaced.
     StoreReplaced {
         /// The node.
@@ -196,154 +169,88 @@ pub enum Applied {
         lost: usize,
     },
     /// The replication factor changed.
-    ReplicationSet {
-        copies: u32,
-    },
+    ReplicationSet { copies: u32 },
     /// The cluster version was raised.
-    LevelRaised {
-        level: Level,
-    },
+    LevelRaised { level: Level },
     /// A token or a tenant's limits changed.
     AccessChanged,
     /// The command was rejected and the state is unchanged.
-    Refused {
-        why: CommandRefusal,
-    },
+    Refused { why: CommandRefusal },
 }
 
 /// The reason why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandRefusal {
     #[error("the cluster is already formed with id {ours} and cannot become {theirs}")]
-    OtherCluster {
-        ours: ClusterId,
-        theirs: ClusterId,
-    },
+    OtherCluster { ours: ClusterId, theirs: ClusterId },
     /// The initial members are invalid.
-    #[error("cannot form a cluster from these {members} members: their number, ids, data directories, addresses or zones are invalid")]
-    Members {
-        members: usize,
-    },
+    #[error(
+        "cannot form a cluster from these {members} members: their number, ids, data directories, addresses or zones are invalid"
+    )]
+    Members { members: usize },
     #[error("the cluster is not formed yet")]
     NotFormed,
     #[error("the shards are not placed yet")]
     NotPlaced,
     #[error("the shards are already placed (shard map epoch {epoch})")]
-    AlreadyPlaced {
-        epoch: Epoch,
-    },
+    AlreadyPlaced { epoch: Epoch },
     /// The first shard map does not have the next epoch.
     #[error("shard map epoch {theirs} does not follow the current epoch {ours}")]
-    Epoch {
-        ours: Epoch,
-        theirs: Epoch,
-    },
+    Epoch { ours: Epoch, theirs: Epoch },
     #[error("the shard map is invalid")]
     Map(#[from] PlacementError),
     #[error("node {node} is not a member of the cluster")]
-    NoMember {
-        node: NodeId,
-    },
+    NoMember { node: NodeId },
     #[error("replica id {replica} has already been used")]
-    ReplicaReused {
-        replica: ReplicaId,
-    },
+    ReplicaReused { replica: ReplicaId },
     #[error("the move was planned against shard map epoch {expected}, but the current epoch is {ours}")]
-    Outdated {
-        ours: Epoch,
-        expected: Epoch,
-    },
+    Outdated { ours: Epoch, expected: Epoch },
     #[error("{shard} does not exist")]
-    NoShard {
-        shard: ShardId,
-    },
+    NoShard { shard: ShardId },
     #[error("the move of {shard} neither adds nor removes a replica")]
-    EmptyMove {
-        shard: ShardId,
-    },
+    EmptyMove { shard: ShardId },
     /// A shard can have only one move at a time.
     #[error("move {id} of {shard} is still in progress")]
-    UnderWay {
-        shard: ShardId,
-        id: MoveId,
-    },
+    UnderWay { shard: ShardId, id: MoveId },
     #[error("the limit of {moves} concurrent moves is reached")]
-    MovesFull {
-        moves: usize,
-    },
+    MovesFull { moves: usize },
     #[error("the limit of {moves} concurrent moves to node {node} is reached")]
-    NodeBusy {
-        node: NodeId,
-        moves: usize,
-    },
+    NodeBusy { node: NodeId, moves: usize },
     #[error("node {node} has no replica of {shard}")]
-    NotHeld {
-        shard: ShardId,
-        node: NodeId,
-    },
+    NotHeld { shard: ShardId, node: NodeId },
     /// A node holds at most one replica of a shard.
     #[error("node {node} already has a replica of {shard}")]
-    Held {
-        shard: ShardId,
-        node: NodeId,
-    },
+    Held { shard: ShardId, node: NodeId },
     /// The node is draining or removed.
     #[error("node {node} is {state}")]
-    NotActive {
-        node: NodeId,
-        state: MemberState,
-    },
+    NotActive { node: NodeId, state: MemberState },
     #[error("cannot remove the last replica of {shard}, on node {node}")]
-    LastReplica {
-        shard: ShardId,
-        node: NodeId,
-    },
+    LastReplica { shard: ShardId, node: NodeId },
     #[error("{shard} has {replicas} replicas and cannot have more")]
-    ReplicasFull {
-        shard: ShardId,
-        replicas: usize,
-    },
+    ReplicasFull { shard: ShardId, replicas: usize },
     #[error("move {id} is not in progress")]
-    NoMove {
-        id: MoveId,
-    },
+    NoMove { id: MoveId },
     /// The group's voters may already have changed.
     #[error("move {id} is confirmed and can no longer be cancelled")]
-    Confirmed {
-        id: MoveId,
-    },
-    #[error("cannot remove a second replica in move {id}: the move is unconfirmed, adds a replica, or already removes two")]
-    NotWidened {
-        id: MoveId,
-    },
+    Confirmed { id: MoveId },
+    #[error(
+        "cannot remove a second replica in move {id}: the move is unconfirmed, adds a replica, or already removes two"
+    )]
+    NotWidened { id: MoveId },
     #[error("invalid node id {node}: must be between 1 and {}", u32::MAX)]
-    NodeId {
-        node: NodeId,
-    },
+    NodeId { node: NodeId },
     /// The id belongs to a current or removed member.
     #[error("node id {node} is already taken ({state}); give the new node an id that has never been used")]
-    NodeUsed {
-        node: NodeId,
-        state: MemberState,
-    },
+    NodeUsed { node: NodeId, state: MemberState },
     /// The data directory belongs to a current or removed member.
     #[error("data directory {store} belongs to node {node}")]
-    StoreUsed {
-        store: StoreId,
-        node: NodeId,
-    },
+    StoreUsed { store: StoreId, node: NodeId },
     #[error("the address is {bytes} bytes long, but must be 1 to {} bytes", limits::ADDRESS_BYTES_MAX)]
-    Address {
-        bytes: usize,
-    },
+    Address { bytes: usize },
     #[error("node {node} already uses that address")]
-    AddressUsed {
-        node: NodeId,
-    },
+    AddressUsed { node: NodeId },
     #[error("the zone name is {bytes} bytes long, but the limit is {}", limits::ZONE_BYTES_MAX)]
-    Zone {
-        bytes: usize,
-    },
+    Zone { bytes: usize },
     #[error(
         "too many nodes: the cluster has {nodes}, or {ever} including removed ones; the limits are {} and {}",
         limits::NODES_MAX,
@@ -356,26 +263,13 @@ pub enum CommandRefusal {
         ever: usize,
     },
     #[error("node {node} still has replicas of {groups} groups, including {first}")]
-    NotEmpty {
-        node: NodeId,
-        groups: usize,
-        first: ShardId,
-    },
+    NotEmpty { node: NodeId, groups: usize, first: ShardId },
     #[error("node {node} is involved in move {id} of {shard}")]
-    InMove {
-        node: NodeId,
-        shard: ShardId,
-        id: MoveId,
-    },
+    InMove { node: NodeId, shard: ShardId, id: MoveId },
     #[error("the replication factor must be 1, 3 or 5, not {copies}")]
-    Copies {
-        copies: u32,
-    },
+    Copies { copies: u32 },
     #[error("replication factor {copies} needs that many active nodes, but the cluster has {nodes}")]
-    TooFewNodes {
-        copies: u32,
-        nodes: usize,
-    },
+    TooFewNodes { copies: u32, nodes: usize },
     /// The cluster version is too low for this command.
     #[error(
         "the cluster version does not support tokens or tenant limits yet: run `millpond upgrade finish` once every node runs this \
@@ -383,13 +277,9 @@ pub enum CommandRefusal {
     )]
     Level,
     #[error("token `{name}` already exists: revoke it first, or choose another name")]
-    TokenUsed {
-        name: String,
-    },
+    TokenUsed { name: String },
     #[error("token `{name}` does not exist")]
-    NoToken {
-        name: String,
-    },
+    NoToken { name: String },
     #[error(
         "invalid token: it needs a name of 1 to {} bytes and a role, and may have at most {} tenants and {} matchers, totaling at \
          most {} bytes",
@@ -400,14 +290,9 @@ pub enum CommandRefusal {
     )]
     Token,
     #[error("`{}` is not a valid tenant name", tenant.escape_debug())]
-    Tenant {
-        tenant: String,
-    },
+    Tenant { tenant: String },
     #[error("the cluster can store at most {most} {what}")]
-    AccessFull {
-        what: &'static str,
-        most: usize,
-    },
+    AccessFull { what: &'static str, most: usize },
     /// An id or the epoch would overflow.
     #[error("replica ids, move ids or shard map epochs are exhausted")]
     NumbersSpent,

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::id::{NodeId, ReplicaId, ShardId, StoreId};
+use millpond_base::mutant;
+use millpond_placement::{MemberState, Move, Placement, Seat, ShardMap};
+
 use super::{Cluster, Enrolled, Roll};
-use crate::id::{NodeId, ReplicaId, ShardId, StoreId};
-use crate::placement::{MemberState, Move, Placement, Seat, ShardMap};
 
 /// A replica that a node must run for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,28 +13,11 @@
 
 use std::collections::BTreeMap;
 
+use millpond_base::id::{Level, NodeId};
+use millpond_base::mutant;
+use millpond_placement::MemberState;
+
 use super::{Cluster, Formed};
-use crate::id::{Level, NodeId};
-use crate::placement::MemberState;
-
-impl Level {
-    /// The version of the first release.
-    pub const FIRST: Self = Self(1);
-    /// Adds the shard commands that require log format 3.
-    pub const PARTS: Self = Self(2);
-    /// Adds tokens and tenant limits.
-    pub const ACCESS: Self = Self(3);
-    /// Adds the `__tenant_id__` label to shard requests.
-    pub const TENANT_LABEL: Self = Self(4);
-    /// The newest version that this build supports.
-    pub const NEWEST: Self = Self::TENANT_LABEL;
-
-    /// Returns the encoding version of state and commands at this cluster version. Builds that do not support it refuse to decode them.
-    pub(super) const fn encoding(self) -> u8 {
-        // Cluster version 1 was released with encoding version 3.
-        (self.0 as u8).saturating_add(2)
-    }
-}
 
 /// The progress of a cluster upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,9 +59,9 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::tests::{apply, placed_on};
-    use crate::cluster::{Applied, ClusterError, Command};
-    use crate::id::{Index, StoreId};
+    use crate::tests::{apply, placed_on};
+    use crate::{Applied, ClusterError, Command};
+    use millpond_base::id::{Index, StoreId};
 
     #[test]
     fn the_first_releases_encoding_is_used_until_the_cluster_version_is_raised() {

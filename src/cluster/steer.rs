@@ -16,10 +16,11 @@
 
 use std::collections::BTreeSet;
 
+use millpond_base::entry::Members;
+use millpond_base::id::{NodeId, ReplicaId, ShardId};
+use millpond_placement::{Move, Seat};
+
 use super::{Cluster, Command};
-use crate::entry::Members;
-use crate::id::{NodeId, ReplicaId, ShardId};
-use crate::placement::{Move, Seat};
 
 /// The state of a Raft group as seen by its leader.
 #[derive(Clone, Copy, Debug)]
@@ -168,9 +169,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cluster::tests::{apply, placed_on};
-    use crate::id::StoreId;
-    use crate::placement::MoveReason;
+    use crate::tests::{apply, placed_on};
+    use millpond_base::id::StoreId;
+    use millpond_placement::MoveReason;
 
     const SHARD: ShardId = ShardId(1);
 
@@ -200,7 +201,7 @@ mod tests {
             let (add, remove) = (add.map(NodeId), remove.map(NodeId));
             let command = Command::BeginMove { shard: self.shard, add, remove, why: MoveReason::Requested, expects };
             let applied = apply(&mut self.cluster, &command);
-            assert!(matches!(applied, crate::cluster::Applied::Began { .. }), "{applied:?}");
+            assert!(matches!(applied, crate::Applied::Began { .. }), "{applied:?}");
         }
 
         /// Runs one leader step and applies one metadata command. Returns a description, or `None` if there was nothing to do.

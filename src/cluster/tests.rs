@@ -4,11 +4,11 @@ mod escalation;
 mod membership;
 mod world;
 
+use millpond_base::id::Epoch;
+use millpond_placement::{MoveReason, plan_initial};
 use proptest::prelude::*;
 
 use super::*;
-use crate::id::Epoch;
-use crate::placement::{MoveReason, plan_initial};
 
 fn store(node: u64) -> StoreId {
     StoreId(100 + u128::from(node))
@@ -36,7 +36,11 @@ pub(super) fn apply(cluster: &mut Cluster, command: &Command) -> Applied {
 fn refused(cluster: &mut Cluster, command: &Command) -> CommandRefusal {
     let before = cluster.clone();
     let Applied::Refused { why } = apply(cluster, command) else { panic!("the command was not rejected") };
-    assert_eq!(Cluster { applied: before.applied, ..cluster.clone() }, before, "a rejected command must not change the state");
+    assert_eq!(
+        Cluster { applied: before.applied, ..cluster.clone() },
+        before,
+        "a rejected command must not change the state"
+    );
     why
 }
 

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use millpond_base::access::{Grant, TenantLimits, Token};
+use millpond_base::id::{NodeId, ShardId};
+
 use super::Command;
-use crate::access::{Grant, TenantLimits, Token};
-use crate::id::{NodeId, ShardId};
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -74,7 +75,7 @@ fn tenant_limited(f: &mut fmt::Formatter<'_>, tenant: &str, limits: TenantLimits
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{Role, TokenHash};
+    use millpond_base::access::{Role, TokenHash};
 
     #[test]
     fn a_token_is_described_by_its_name_and_permissions() {

@@ -100,8 +100,14 @@ impl Listener {
                 self.dedup.is_some() && !is_http,
                 "`dedup` is only for the protocol \"http\"; other listeners do not deduplicate messages",
             ),
-            (self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()), "`tenant` is not a valid tenant name"),
-            (self.tenant.as_deref() == Some(AUDIT_TENANT), "only nodes write to the tenant `audit`: choose another tenant"),
+            (
+                self.tenant.as_ref().is_some_and(|name| check_tenant(name).is_err()),
+                "`tenant` is not a valid tenant name",
+            ),
+            (
+                self.tenant.as_deref() == Some(AUDIT_TENANT),
+                "only nodes write to the tenant `audit`: choose another tenant",
+            ),
             (
                 self.timezone.as_ref().is_some_and(|name| name.parse::<Zone>().is_err()),
                 "`timezone` must be a name such as \"Europe/Berlin\" or \"UTC\", or an offset such as \"+08:00\"",
@@ -154,7 +160,9 @@ mod tests {
             ("protocol = 'syslog', address = '0.0.0.0:514'", "protocol = 'gelf-udp', address = '0.0.0.0:9'");
         assert!(refusal("", tcp).contains("reachable from other hosts"));
         assert!(refusal(secured, udp).contains("UDP has no TLS"));
-        assert!(refusal("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept"));
+        assert!(
+            refusal("", "protocol = 'http', address = '0.0.0.0:4317', insecure = true").contains("does not accept")
+        );
         assert_eq!(refusal(secured, tcp) + &refusal(secured, &format!("{udp}, insecure = true")), "");
     }
 }

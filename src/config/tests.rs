@@ -136,7 +136,12 @@ fn settings_that_contradict_each_other_are_refused() {
         ("id = 1", "node-2", "node-1", "the same name `node-1`"),
         ("id = 1", "3102", "3101", "the same address `127.0.0.1:3101`"),
         ("id = 1", "id = 1", "id = 0", "`nodes.id` is 0"),
-        ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 4", "`replication` is 4, but must be 1, 3 or 5"),
+        (
+            "id = 1",
+            "name = \"three\"",
+            "name = \"three\"\nreplication = 4",
+            "`replication` is 4, but must be 1, 3 or 5",
+        ),
         ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 5", "at most the number of nodes (3)"),
         ("id = 1", "name = \"three\"", "name = \"three\"\nreplication = 2", "`replication` is 2"),
         (

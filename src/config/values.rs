@@ -224,7 +224,10 @@ impl TryFrom<String> for StoreUrl {
         if known && text.len() <= BACKUP_URL_BYTES_MAX {
             return Ok(Self(text));
         }
-        Err(format!("`{}` is not a valid backup URL, expected `file:///DIRECTORY` or `s3://BUCKET/PREFIX`", text.escape_debug()))
+        Err(format!(
+            "`{}` is not a valid backup URL, expected `file:///DIRECTORY` or `s3://BUCKET/PREFIX`",
+            text.escape_debug()
+        ))
     }
 }
 

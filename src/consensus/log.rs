@@ -11,6 +11,7 @@ use super::message::entry_to_raft;
 use crate::entry::{Entry, Position};
 use crate::id::{Index, Term};
 use crate::limits;
+use crate::mutant;
 
 /// The per-entry overhead, in addition to the payload, that raft-rs counts towards the size of a message.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
@@ -101,7 +102,10 @@ impl Log {
     /// Appends entries, first truncating any that they replace. Returns the first truncated index, if any.
     pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) -> Option<Index> {
         let first = entries.first()?.index;
-        assert!(first > self.evicted && first <= self.last() + 1, "entries starting at {first} leave a gap or overwrite applied entries");
+        assert!(
+            first > self.evicted && first <= self.last() + 1,
+            "entries starting at {first} leave a gap or overwrite applied entries"
+        );
         let cut = first <= self.last();
         while self.last() >= first {
             let gone = self.entries.pop_back().expect("entries above the evicted index are in memory");
@@ -207,7 +211,11 @@ impl raft::Storage for Log {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        assert!(low <= high && high <= self.last() + 1, "raft-rs requested entries [{low}, {high}), but the Raft log ends at {}", self.last());
+        assert!(
+            low <= high && high <= self.last() + 1,
+            "raft-rs requested entries [{low}, {high}), but the Raft log ends at {}",
+            self.last()
+        );
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         // Leave space for the one unstable entry that raft-rs may add to an append.
         let count_max = if context.can_async() { limits::APPEND_ENTRIES_MAX - 1 } else { usize::MAX };

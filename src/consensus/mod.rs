@@ -61,9 +61,7 @@ pub enum Event {
         change: Change,
     },
     /// The [`Effect::Persist`] with this number is durable. Completions must arrive in the order of their effects.
-    Persisted {
-        number: u64,
-    },
+    Persisted { number: u64 },
     /// The state machine has applied all entries through this index.
     Applied {
         /// An index emitted by [`Effect::Apply`]. Must not decrease.
@@ -75,9 +73,7 @@ pub enum Event {
         ticket: u64,
     },
     /// Transfers leadership to another voter. Ignored if this replica is not the leader or a membership change is in progress.
-    Transfer {
-        to: ReplicaId,
-    },
+    Transfer { to: ReplicaId },
     /// Starts an election without waiting for the timeout. Ignored unless this replica is a voter.
     Campaign,
     /// A local snapshot through this index, including its membership, is durable and can be offered to followers.
@@ -103,9 +99,7 @@ pub enum Event {
         entries: Vec<Entry>,
     },
     /// A message to this peer is known to be lost, or its link is down.
-    Unreachable {
-        peer: ReplicaId,
-    },
+    Unreachable { peer: ReplicaId },
 }
 
 /// An action that the caller must execute.
@@ -123,10 +117,7 @@ pub enum Effect {
         hard_state: Option<HardState>,
     },
     /// Send a message. It may be lost, duplicated or reordered.
-    Send {
-        to: ReplicaId,
-        message: Message,
-    },
+    Send { to: ReplicaId, message: Message },
     /// Apply these entries, which directly follow the previous ones. Then send [`Event::Applied`].
     Apply {
         /// Contiguous, never empty.
@@ -151,24 +142,13 @@ pub enum Effect {
         members: Members,
     },
     /// The proposal was not appended, so it is safe to retry elsewhere.
-    Refused {
-        ticket: u64,
-        why: Refusal,
-    },
+    Refused { ticket: u64, why: Refusal },
     /// Leadership was lost before the proposal was known to be committed. It may or may not be applied.
-    Abandoned {
-        ticket: u64,
-    },
+    Abandoned { ticket: u64 },
     /// The read may be served once the state machine has applied `index`.
-    ReadReady {
-        ticket: u64,
-        index: Index,
-    },
+    ReadReady { ticket: u64, index: Index },
     /// The read failed or timed out.
-    ReadLost {
-        ticket: u64,
-        why: ReadLoss,
-    },
+    ReadLost { ticket: u64, why: ReadLoss },
     /// The role, term or known leader changed.
     Role {
         role: Role,
@@ -225,9 +205,7 @@ pub enum Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// This replica is not the leader, or is transferring leadership.
-    NotLeader {
-        leader: Option<ReplicaId>,
-    },
+    NotLeader { leader: Option<ReplicaId> },
     /// Too much is uncommitted. A membership change is also rejected if another is in progress or the leader has not yet committed an entry
     /// in its term.
     Busy,
@@ -239,22 +217,16 @@ pub enum Refusal {
     RemovesLeader,
     /// The change is invalid for this replica. A promoted replica must be a member and must not be removed in the same change. A removed
     /// learner must not be a voter. A new replica needs a nonzero id, and the group must stay within `MEMBERS_MAX`.
-    Unfit {
-        id: ReplicaId,
-    },
+    Unfit { id: ReplicaId },
     /// The payload is empty or larger than `ENTRY_BYTES_MAX`.
-    Size {
-        bytes: usize,
-    },
+    Size { bytes: usize },
 }
 
 /// The reason why a linearizable read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadLoss {
     /// This replica is not the leader, or lost leadership.
-    NotLeader {
-        leader: Option<ReplicaId>,
-    },
+    NotLeader { leader: Option<ReplicaId> },
     /// Too many reads are pending.
     Busy,
     /// No majority responded within `READ_TICKS_MAX`.
@@ -296,28 +268,17 @@ pub enum ConsensusError {
     },
     /// The recovered Raft log is inconsistent.
     #[error("the recovered Raft log of {shard} is invalid at index {index}: {why}")]
-    Recovered {
-        shard: ShardId,
-        index: Index,
-        why: &'static str,
-    },
+    Recovered { shard: ShardId, index: Index, why: &'static str },
     /// The entries read from disk for a follower differ from those that were written.
-    #[error("the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt")]
-    FetchedOther {
-        shard: ShardId,
-        index: Index,
-    },
+    #[error(
+        "the entries of {shard} read from disk do not match its Raft log at index {index}; the WAL file is corrupt"
+    )]
+    FetchedOther { shard: ShardId, index: Index },
     /// The replica options are inconsistent.
     #[error("the replica options of {shard} are invalid: {why}")]
-    Options {
-        shard: ShardId,
-        why: &'static str,
-    },
+    Options { shard: ShardId, why: &'static str },
     #[error("cannot start Raft for {shard}")]
-    Start {
-        shard: ShardId,
-        source: raft::Error,
-    },
+    Start { shard: ShardId, source: raft::Error },
 }
 
 impl ConsensusError {

@@ -274,7 +274,9 @@ fn a_failed_or_timed_out_fetch_is_retried() {
     world.heal();
     world.seat(1).stuck = true;
     world.tick(limits::HEARTBEAT_TICKS);
-    let Some(Effect::Fetch { number, .. }) = world.seat(1).fetches.pop_front() else { panic!("no fetch was requested") };
+    let Some(Effect::Fetch { number, .. }) = world.seat(1).fetches.pop_front() else {
+        panic!("no fetch was requested")
+    };
     world.tick(4 * limits::HEARTBEAT_TICKS);
     assert!(world.seat(1).fetches.is_empty(), "a pending fetch must not be duplicated");
     world.step(id(1), Event::Fetched { number, entries: Vec::new() });

@@ -237,7 +237,10 @@ impl World {
             match effect {
                 Effect::Persist { ref entries, hard_state, .. } => {
                     if let (Some(hard_state), Some(first)) = (hard_state, entries.first()) {
-                        assert!(hard_state.commit < first.index, "replica {at} persists a commit index beyond its written entries");
+                        assert!(
+                            hard_state.commit < first.index,
+                            "replica {at} persists a commit index beyond its written entries"
+                        );
                     }
                     seat.writes.push_back(effect);
                 }
@@ -279,7 +282,10 @@ impl World {
             }
         }
         for (index, term) in fresh {
-            assert!(self.is_durable(index, term), "replica {at} applies entry {index}, which is not durable on a quorum");
+            assert!(
+                self.is_durable(index, term),
+                "replica {at} applies entry {index}, which is not durable on a quorum"
+            );
         }
         if let Some(through) = applied.filter(|_| !busy) {
             self.step(at, Event::Applied { through });
@@ -317,7 +323,11 @@ impl World {
         let given = seat.applied.last().map_or(status.applied, |entry| entry.index);
         let known = self.configurations.range(..=given).next_back().map(|(_, members)| members);
         let newcomer = seat.kept.1.is_empty() && status.members.is_empty();
-        assert!(newcomer || known == Some(&status.members), "replica {at} has the wrong membership {:?}", status.members);
+        assert!(
+            newcomer || known == Some(&status.members),
+            "replica {at} has the wrong membership {:?}",
+            status.members
+        );
     }
 
     pub(super) fn connected(&self, message: &Message) -> bool {

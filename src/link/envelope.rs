@@ -264,7 +264,10 @@ impl Heartbeat {
     /// Panics if the hello exceeds `HELLO_BYTES_MAX` or the rejection reason exceeds `REFUSAL_BYTES_MAX`.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        assert!(self.hello.as_ref().is_none_or(|hello| hello.len() <= HELLO_BYTES_MAX), "the hello exceeds HELLO_BYTES_MAX");
+        assert!(
+            self.hello.as_ref().is_none_or(|hello| hello.len() <= HELLO_BYTES_MAX),
+            "the hello exceeds HELLO_BYTES_MAX"
+        );
         assert!(self.refusal.len() <= REFUSAL_BYTES_MAX, "the rejection reason exceeds REFUSAL_BYTES_MAX");
         Bytes::from(rmp_serde::to_vec(self).expect("serializing plain data cannot fail"))
     }

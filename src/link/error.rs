@@ -12,10 +12,11 @@ use crate::versioned::VersionedError;
 pub enum LinkError {
     #[error("received a frame without a header")]
     Empty,
-    #[error("received a frame of format version {found}, but this node uses {}: run the same version on all nodes", VERSION)]
-    Version {
-        found: u8,
-    },
+    #[error(
+        "received a frame of format version {found}, but this node uses {}: run the same version on all nodes",
+        VERSION
+    )]
+    Version { found: u8 },
     #[error("cannot decode a frame: {0}")]
     Decode(#[from] rmp_serde::decode::Error),
     /// An unknown enum discriminant.
@@ -27,33 +28,19 @@ pub enum LinkError {
     },
     /// The frame's sender or recipient does not match this link.
     #[error("received a misaddressed frame from node {from} to node {to}")]
-    Misaddressed {
-        from: NodeId,
-        to: NodeId,
-    },
+    Misaddressed { from: NodeId, to: NodeId },
     /// The frame belongs to an earlier incarnation of either end.
     #[error("received a frame for an earlier link incarnation ({life:?})")]
-    Stale {
-        life: Life,
-    },
+    Stale { life: Life },
     /// The frame is a duplicate, or too old to tell.
     #[error("frame {sequence} is a duplicate or too old")]
-    Repeated {
-        sequence: u64,
-    },
+    Repeated { sequence: u64 },
     /// The fragment fields are inconsistent or exceed the limits.
     #[error("fragment {fragment} of {fragments} with {payload} bytes does not fit a message of {length} bytes")]
-    Fragment {
-        fragment: u32,
-        fragments: u32,
-        length: u32,
-        payload: usize,
-    },
+    Fragment { fragment: u32, fragments: u32, length: u32, payload: usize },
     /// An earlier fragment of the message is missing.
     #[error("message {message} lost a fragment and is discarded")]
-    Torn {
-        message: u64,
-    },
+    Torn { message: u64 },
     #[error("a batch of Raft messages is truncated at byte {at} of {length}")]
     Batch {
         /// The end of the last complete message.
@@ -61,15 +48,9 @@ pub enum LinkError {
         length: usize,
     },
     #[error("a heartbeat is too large: its hello has {hello} bytes and its rejection reason {refusal}")]
-    Heartbeat {
-        hello: usize,
-        refusal: usize,
-    },
+    Heartbeat { hello: usize, refusal: usize },
     #[error("the peer acknowledged {received} bytes, but only {sent} were sent")]
-    Credit {
-        received: u64,
-        sent: u64,
-    },
+    Credit { received: u64, sent: u64 },
     /// A frame other than a heartbeat arrived before the peer's hello was accepted.
     #[error("received a frame before the peer's hello was accepted")]
     Unwelcome,

@@ -26,10 +26,7 @@ pub enum Event {
         verdict: Result<(), String>,
     },
     /// A frame arrived.
-    Frame {
-        header: Header,
-        payload: Bytes,
-    },
+    Frame { header: Header, payload: Bytes },
     /// Queues a Raft message until the next `Flush`.
     Raft {
         shard: ShardId,
@@ -63,29 +60,15 @@ pub enum Event {
 #[derive(Debug)]
 pub enum Effect {
     /// Send a frame.
-    Send {
-        header: Bytes,
-        payload: Bytes,
-    },
+    Send { header: Bytes, payload: Bytes },
     /// Validate the peer's hello, then send `Event::Judged`.
-    Judge {
-        life: Life,
-        hello: Bytes,
-    },
+    Judge { life: Life, hello: Bytes },
     /// Raft messages arrived.
     Raft(Vec<(ShardId, Bytes)>),
     /// Handle the peer's call, then send `Event::Answer`.
-    Request {
-        life: Life,
-        call: u64,
-        method: Method,
-        body: Bytes,
-    },
+    Request { life: Life, call: u64, method: Method, body: Bytes },
     /// An outgoing call completed.
-    Answered {
-        call: u64,
-        outcome: Result<Bytes, CallFailure>,
-    },
+    Answered { call: u64, outcome: Result<Bytes, CallFailure> },
     /// The link state changed.
     Changed(State),
     /// The peer's process restarted.
@@ -95,9 +78,7 @@ pub enum Effect {
     /// The peer has been silent for too long. Close the connection so that a new one can be opened.
     Reconnect,
     /// A Raft message was dropped because the queue is full or the peer is not connected.
-    Dropped {
-        shard: ShardId,
-    },
+    Dropped { shard: ShardId },
     /// A received frame was rejected.
     Rejected(LinkError),
 }
@@ -127,10 +108,7 @@ pub enum State {
     /// The second stage of failure detection: the peer has exited or been silent for longer than `LINK_SUSPECT_AFTER`.
     Suspected,
     /// One end rejected the other's hello.
-    Refused {
-        by_us: bool,
-        reason: String,
-    },
+    Refused { by_us: bool, reason: String },
 }
 
 /// Counters since the link was started.

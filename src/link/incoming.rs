@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::envelope::{Header, Kind, Lane};
 use super::error::LinkError;
 use crate::id::ShardId;
+use crate::mutant;
 
 /// The reordering window, in frames. An older frame cannot be distinguished from a duplicate.
 const WINDOW: u64 = 128;

@@ -39,6 +39,7 @@ use crate::limits::{
     CALLS_WAITING_MAX, FAULT_BYTES_MAX, FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES, HELLO_EVERY, LINK_DOUBT_AFTER,
     LINK_HEARTBEAT, LINK_SUSPECT_AFTER, MESSAGE_BYTES_MAX, REFUSAL_BYTES_MAX,
 };
+use crate::mutant;
 
 /// The result of validating a hello.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -265,7 +265,10 @@ fn a_silent_peer_is_suspected_and_its_queues_are_dropped() {
     let before = world.ends[0].link.report().counters.bytes_sent;
     world.raft(0, 200, 200_000, false);
     world.pass(Duration::from_secs(10));
-    assert!(world.ends[0].link.report().counters.bytes_sent - before < 20_000, "a suspected peer must get only heartbeats");
+    assert!(
+        world.ends[0].link.report().counters.bytes_sent - before < 20_000,
+        "a suspected peer must get only heartbeats"
+    );
     world.faults = CALM;
     world.pass(Duration::from_secs(1));
     assert!(world.connected());

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use millpond_base::id::{NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::Placement;
-use crate::id::{NodeId, ReplicaId, ShardId};
 
 /// The id of a move. Ids are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

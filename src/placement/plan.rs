@@ -18,9 +18,10 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::id::{NodeId, ReplicaId, ShardId};
+use millpond_base::limits;
+
 use super::{MemberState, Move, MoveReason, Placement, Seat, ShardMap, Wish};
-use crate::id::{NodeId, ReplicaId, ShardId};
-use crate::limits;
 
 /// A node as seen by the planner.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,9 +8,10 @@
 
 use std::cmp::Reverse;
 
+use millpond_base::id::{NodeId, ShardId};
+
 use super::plan::Plan;
 use super::{MoveReason, Placement, Wish};
-use crate::id::{NodeId, ShardId};
 
 impl Plan<'_> {
     /// Adds moves for as long as one gains enough.

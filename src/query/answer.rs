@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use millpond_base::id::ShardId;
 use serde_json::{Value, json};
 
 use super::merge::{Answer, AnswerRecord, Outcome};
 use super::overview::Overviewed;
 use super::written::{Items, Sample, Written, runs, text};
-use crate::id::ShardId;
 
 /// Where metadata and parsed labels appear in a response. Clients choose with the header `X-Loki-Response-Encoding-Flags:
 /// categorize-labels`.
@@ -163,7 +163,7 @@ mod tests {
     use super::super::partial::{Pairs, Seen};
     use super::super::plan::Points;
     use super::*;
-    use crate::label::Labels;
+    use millpond_base::label::Labels;
 
     fn record(timestamp: i64, line: &str, metadata: &[(&str, &str)]) -> AnswerRecord {
         AnswerRecord {

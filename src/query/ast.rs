@@ -7,7 +7,7 @@ mod text;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::matcher::{MatchOp, Matcher};
+pub use millpond_base::matcher::{MatchOp, Matcher};
 pub(super) use text::{STAGES, Size, Span};
 
 /// A LogQL query.

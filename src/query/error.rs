@@ -2,22 +2,18 @@
 //!
 //! These errors are sent between nodes, so they are plain data and do not wrap source errors.
 
+use millpond_base::class::Class;
+use millpond_base::id::ShardId;
+use millpond_base::versioned::VersionedError;
+use millpond_storage::segment::LostRange;
 use serde::{Deserialize, Serialize};
-
-use crate::class::Class;
-use crate::id::ShardId;
-use crate::storage::segment::LostRange;
-use crate::versioned::VersionedError;
 
 /// The reason for a parse error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ParseCause {
     /// An unexpected token.
     #[error("syntax error: expected {expected}, found {found}")]
-    Expected {
-        expected: String,
-        found: String,
-    },
+    Expected { expected: String, found: String },
     /// A character that cannot start a token.
     #[error("syntax error: unexpected character {0:?}")]
     Character(char),
@@ -53,19 +49,13 @@ pub enum ParseCause {
     GroupingUnwanted(String),
     /// A parameter for an aggregation that takes none.
     #[error("parameter {parameter} not supported for operation {op}")]
-    ParameterUnwanted {
-        op: String,
-        parameter: String,
-    },
+    ParameterUnwanted { op: String, parameter: String },
     /// A `k` parameter that is not a positive integer.
     #[error("invalid parameter {0}: expected a positive integer")]
     ParameterRange(String),
     /// A scalar operand of a set operator.
     #[error("unexpected literal for {side} leg of logical/set binary operation ({op})")]
-    LiteralInSet {
-        side: String,
-        op: String,
-    },
+    LiteralInSet { side: String, op: String },
     /// A modifier that the operator does not support.
     #[error("{word} is not allowed with {op:?}: it requires {allowed}")]
     Modifier {
@@ -96,10 +86,7 @@ pub enum ParseCause {
     EmptySelector,
     /// A regular expression that is invalid or exceeds the compiled size limit.
     #[error("error parsing regexp {pattern:?}: {why}")]
-    Regex {
-        pattern: String,
-        why: String,
-    },
+    Regex { pattern: String, why: String },
     /// An invalid stage argument, such as a template, JSON path or IP range.
     #[error("invalid {what} {text:?}: {why}")]
     Text {
@@ -117,10 +104,7 @@ pub enum ParseCause {
     },
     /// The query text is too long.
     #[error("the query is {bytes} bytes long; the limit is {max}")]
-    TooLong {
-        bytes: usize,
-        max: usize,
-    },
+    TooLong { bytes: usize, max: usize },
 }
 
 /// A side of a binary operator.
@@ -153,11 +137,7 @@ pub enum QueryError {
     },
     /// An invalid request parameter.
     #[error("invalid {name}: {value:?}; expected {expected}")]
-    Parameter {
-        name: String,
-        value: String,
-        expected: String,
-    },
+    Parameter { name: String, value: String, expected: String },
     /// A log query was sent as an instant query.
     #[error("log queries are not supported as an instant query type, please change your query to a range query type")]
     LogsAtInstant,
@@ -166,24 +146,16 @@ pub enum QueryError {
         "exceeded maximum resolution of {max} points per time series: {points} requested. Try increasing the value of the step \
          parameter"
     )]
-    TooManyPoints {
-        points: u64,
-        max: usize,
-    },
+    TooManyPoints { points: u64, max: usize },
     /// The `limit` parameter is too high.
     #[error("max entries limit per query exceeded, limit > max_entries_limit ({limit} > {max})")]
-    TooManyRecords {
-        limit: u64,
-        max: usize,
-    },
+    TooManyRecords { limit: u64, max: usize },
     /// The result has too many series.
     #[error(
         "maximum number of series ({max}) reached for a single query; consider reducing query cardinality by adding \
          more specific stream selectors, reducing the time range, or aggregating results with functions like sum"
     )]
-    TooManySeries {
-        max: usize,
-    },
+    TooManySeries { max: usize },
     /// A metric query encountered a record with a pipeline error.
     #[error(
         "pipeline error: '{error}' for series: '{series}'.\nUse a label filter to skip such records, such as | \
@@ -217,29 +189,19 @@ pub enum QueryError {
     GroupingNotUnique,
     /// Two series would have the same labels.
     #[error("vector cannot contain metrics with the same labelset: {labels}")]
-    SameLabels {
-        labels: String,
-    },
+    SameLabels { labels: String },
     /// The query must buffer too many individual samples.
     #[error(
         "the query buffers more than {max} unwrapped values for quantile_over_time or rate_counter; narrow its time range, selector \
          or window"
     )]
-    TooManyNumbers {
-        max: usize,
-    },
+    TooManyNumbers { max: usize },
     /// The query exceeds the per-query memory limit.
     #[error("the query needs more than {max} bytes of memory; narrow its time range, selector or limit")]
-    Memory {
-        max: usize,
-    },
+    Memory { max: usize },
     /// A shard's partial result exceeds the maximum message size between nodes.
     #[error("the result from {shard} is {bytes} bytes, over the limit of {max}; use a larger step or fewer series")]
-    AnswerTooLarge {
-        shard: ShardId,
-        bytes: usize,
-        max: usize,
-    },
+    AnswerTooLarge { shard: ShardId, bytes: usize, max: usize },
     /// Stored records failed checksum verification. Another replica may be intact.
     #[error("data_loss in {shard}{}: {what}", range.map_or_else(String::new, |range| format!(", {range}")))]
     Damaged {
@@ -276,16 +238,10 @@ pub enum QueryError {
     },
     /// A shard could not be reached.
     #[error("{shard} is unavailable: {why}")]
-    Unavailable {
-        shard: ShardId,
-        why: String,
-    },
+    Unavailable { shard: ShardId, why: String },
     /// The node's query queue is full.
     #[error("too many queries: {running} running and {queued} queued on this node; retry later")]
-    Busy {
-        running: usize,
-        queued: usize,
-    },
+    Busy { running: usize, queued: usize },
     /// The query timed out waiting for other queries to release memory.
     #[error(
         "not enough query memory: this query holds {held} bytes and other queries hold the rest; narrow its time range, selector or \
@@ -297,14 +253,10 @@ pub enum QueryError {
     },
     /// The tenant has reached its limit of concurrent queries.
     #[error("too many concurrent queries for this tenant: the limit is {max}")]
-    TooManyQueries {
-        max: usize,
-    },
+    TooManyQueries { max: usize },
     /// The limit of open tails has been reached.
     #[error("too many open tails: the limit per tenant is {max}")]
-    TooManyTails {
-        max: usize,
-    },
+    TooManyTails { max: usize },
     /// The query ran out of time.
     #[error("the query did not finish within its deadline; narrow its time range or selector")]
     Deadline,

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use millpond_base::id::{NodeId, ShardId};
 use serde_json::{Map, Value, json};
 
 use super::answer::Took;
 use super::partial::{Considered, Made, Seen, Weighed};
 use super::plan::{Query, ShardRequest, Want};
-use crate::id::{NodeId, ShardId};
 
 /// The statistics of one partial result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::id::ShardId;
+use millpond_base::label::Labels;
+use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
+use millpond_base::mutant;
+use millpond_base::retention::Hidden;
+
 use super::ast::{MatchOp, RangeExpr, RangeOp};
 use super::error::QueryError;
 use super::evaluate::{Series, Value, When};
@@ -13,10 +19,6 @@ use super::overview::{Overseen, Overviewed};
 use super::partial::{CountSeries, FoldSeries, Found, FoundRecords, ITEM_BYTES, Pairs, Partial, Seen, pairs_bytes};
 use super::plan::{Direction, LogQuery, MetricQuery, NumberQuery, Points, Query, ShardRequest, Want, leaves};
 use super::range::{Folds, Keep, Windows};
-use crate::id::ShardId;
-use crate::label::Labels;
-use crate::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX, SERIES_MAX};
-use crate::retention::Hidden;
 
 /// A record in a query result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -439,7 +441,7 @@ mod tests {
     use super::super::partial::{Made, Weighed};
     use super::super::range::{Fold, Sample};
     use super::*;
-    use crate::query::ast::{Convert, LogExpr, Matcher, MetricExpr};
+    use crate::ast::{Convert, LogExpr, Matcher, MetricExpr};
 
     fn gather(op: RangeOp) -> Gather {
         let unwrap = Unwrap { label: "n".into(), convert: Convert::Number, filters: Vec::new() };

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use millpond_base::id::{NodeId, ShardId};
+use millpond_base::label::Labels;
+use millpond_base::limits::PARTIAL_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::error::QueryError;
 use super::overview::OverviewFound;
 use super::plan::{decode, encode};
 use super::range::{Fold, Run};
-use crate::id::{NodeId, ShardId};
-use crate::label::Labels;
-use crate::limits::PARTIAL_BYTES_MAX;
 
 /// Name-value pairs as sent between nodes. Labels are sorted by name.
 pub type Pairs = Vec<(String, String)>;

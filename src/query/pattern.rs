@@ -2,6 +2,13 @@
 //! size exceeds a limit.
 
 use memchr::memmem;
+use millpond_base::label::Labels;
+use millpond_base::limits::{REGEX_BYTES_MAX, REGEX_NEST_MAX, REGEX_TEXT_BYTES_MAX, REGEX_TEXTS_MAX};
+use millpond_base::mutant;
+use millpond_block::ids::Ids;
+use millpond_block::picked::Picked;
+use millpond_block::records::Records;
+use millpond_block::{BlockError, Judge, Sought};
 use regex_automata::meta::Regex;
 use regex_automata::util::syntax;
 use regex_syntax::hir::literal::{Extractor, Literal, Seq};
@@ -13,12 +20,6 @@ use super::error::{ParseCause, QueryError};
 use super::ip::IpRange;
 use super::lexer::TextPosition;
 use super::re2;
-use crate::block::ids::Ids;
-use crate::block::picked::Picked;
-use crate::block::records::Records;
-use crate::block::{BlockError, Judge, Sought};
-use crate::label::Labels;
-use crate::limits::{REGEX_BYTES_MAX, REGEX_NEST_MAX, REGEX_TEXT_BYTES_MAX, REGEX_TEXTS_MAX};
 
 fn refuse(pattern: &str, why: impl ToString) -> QueryError {
     let cause = ParseCause::Regex { pattern: pattern.to_owned(), why: why.to_string() };
@@ -512,14 +513,14 @@ mod tests {
 
     /// Encodes `lines` as a sealed block and returns those of `rows` that pass.
     fn passing(filters: &LineFilters, lines: &[&str], rows: &[u32]) -> Vec<u32> {
-        let mut encoder = crate::block::l1::Encoder::new();
-        let stream = crate::record::Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
+        let mut encoder = millpond_block::l1::Encoder::new();
+        let stream = millpond_base::record::Stream { tenant: "t".into(), labels: Labels::new([("a", "b")]) };
         for (offset, line) in (0..).zip(lines) {
             encoder.push(&stream, offset, 0, line.as_bytes(), std::iter::empty());
         }
         let mut picked: Picked = rows.iter().map(|row| *row..row + 1).collect();
         if !lines.is_empty() {
-            let block = crate::block::l1::L1::open(encoder.finish()).unwrap();
+            let block = millpond_block::l1::L1::open(encoder.finish()).unwrap();
             filters.narrow(&block.records().unwrap(), &mut picked).unwrap();
         }
         picked.iter().map(|row| row as u32).collect()
@@ -608,7 +609,11 @@ mod tests {
     fn invalid_filters_are_rejected_with_a_reason() {
         for (op, wanted, want) in [
             (FilterOp::Pattern, Wanted::Text("<name>".into()), "named captures such as <name>"),
-            (FilterOp::NotPattern, Wanted::Text("<_><_>".into()), "consecutive captures must be separated by literal text"),
+            (
+                FilterOp::NotPattern,
+                Wanted::Text("<_><_>".into()),
+                "consecutive captures must be separated by literal text",
+            ),
             (FilterOp::Contains, Wanted::Ip("10.0.0".into()), "expected an address"),
             (FilterOp::Matches, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),
             (FilterOp::Pattern, Wanted::Ip("10.0.0.0/8".into()), "only |= and !="),

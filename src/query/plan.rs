@@ -8,6 +8,9 @@
 
 use std::ops::RangeInclusive;
 
+use millpond_base::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_ANSWER, STEPS_MAX};
+use millpond_base::retention::Hidden;
+use millpond_base::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +21,6 @@ use super::overview::{Overview, OverviewWant};
 use super::parser;
 use super::pipeline::{Pipeline, Unwrapped};
 use super::range::Keep;
-use crate::limits::{POINTS_MAX, QUERY_RANGES_MAX, RECORDS_PER_ANSWER, STEPS_MAX};
-use crate::retention::Hidden;
-use crate::versioned;
 
 const VERSION: u8 = 3;
 const SECOND: i64 = 1_000_000_000;
@@ -365,7 +365,11 @@ impl Query {
         }
         for Leaf { range, .. } in ranges {
             if query.points.earlier(range.offset).is_none() {
-                return Err(parameter("offset", range.offset, "an offset that keeps all points within the supported time range"));
+                return Err(parameter(
+                    "offset",
+                    range.offset,
+                    "an offset that keeps all points within the supported time range",
+                ));
             }
         }
         Ok(Self::Metric(query))

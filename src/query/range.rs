@@ -10,13 +10,14 @@ mod slide;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use millpond_base::mutant;
+use rank::quantile;
 use serde::{Deserialize, Serialize};
+use slide::slide;
 
 use super::ast::RangeOp;
 use super::exact::{Moments, Sum, least, most};
 use super::plan::Points;
-use rank::quantile;
-use slide::slide;
 
 /// A conservative estimate of the memory per counter sample during sliding-window evaluation.
 const STRETCH_BYTES: usize = 256;

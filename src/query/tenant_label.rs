@@ -3,8 +3,8 @@
 //! It is never stored. Shards add it during the scan, so selectors, stages and groupings treat it like any other label. Token selectors and
 //! retention rules are matched against the stored labels.
 
-use crate::block::rows::Stream;
-use crate::label::Labels;
+use millpond_base::label::Labels;
+use millpond_block::rows::Stream;
 
 pub const TENANT_LABEL: &str = "__tenant_id__";
 /// The name under which a stored label called [`TENANT_LABEL`] appears.

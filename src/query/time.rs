@@ -1,7 +1,8 @@
 //! Parses the timestamps and durations in queries and request parameters.
 
+use millpond_base::time::parse_rfc3339;
+
 use super::error::QueryError;
-use crate::time::parse_rfc3339;
 
 const SECOND: i64 = 1_000_000_000;
 /// Each unit is listed before its prefixes.

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::limits::QUERY_BYTES_MAX;
+use millpond_base::limits::QUERY_BYTES_MAX;
 
 /// A query's share is the free part of the shared pool divided by this.
 const SHARE: u64 = 8;
@@ -562,7 +562,10 @@ mod tests {
         let [first, second, third] = [(); 3].map(|()| turns.open(Kind::Client));
         assert!((0..13).all(|_| turns.take(first, 4 * MIB)), "the first query ends up using the reserve");
         assert!((0..12).all(|_| turns.take(second, 4 * MIB)));
-        assert!(!turns.take(second, 4 * MIB) && turns.lacks_room(second), "the rest of the pool is kept for small queries");
+        assert!(
+            !turns.take(second, 4 * MIB) && turns.lacks_room(second),
+            "the rest of the pool is kept for small queries"
+        );
         assert!(turns.take(third, MIB) && !turns.lacks_room(third));
         let again = turns.ask(second, Wish::Leave);
         assert_eq!(turns.give(), None);

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::vec::IntoIter;
 
+use millpond_base::label::Labels;
 use serde::Serialize;
 use serde::ser::{SerializeStruct as _, Serializer};
 
@@ -16,7 +17,6 @@ use super::merge::{AnswerRecord, record_bytes};
 use super::partial::ITEM_BYTES;
 use super::pipeline::shown_name;
 use super::plan::Points;
-use crate::label::Labels;
 
 /// Encodes a response chunk by chunk.
 #[derive(Debug)]
@@ -375,7 +375,7 @@ mod tests {
     use super::super::merge::{Answer, Outcome};
     use super::super::partial::{Pairs, Seen};
     use super::*;
-    use crate::id::ShardId;
+    use millpond_base::id::ShardId;
 
     fn answer(outcome: Outcome, missing: bool) -> Answer {
         let missing = if missing { vec![(ShardId(1), "away".to_owned())] } else { Vec::new() };

@@ -32,11 +32,11 @@
 //! An empty payload is a new leader's first entry, not a command.
 
 use bytes::Bytes;
+use millpond_base::id::{Index, Key, Offset};
+use millpond_base::limits::SUB_BATCHES_MAX;
+use millpond_block::l0;
 
 use super::ShardError;
-use crate::block::l0;
-use crate::id::{Index, Key, Offset};
-use crate::limits::SUB_BATCHES_MAX;
 
 const MAGIC: u8 = 0xB1;
 const BATCH: u8 = 1;

@@ -1,9 +1,9 @@
 //! Errors of the shard state machine.
 
-use crate::block::BlockError;
-use crate::class::Class;
-use crate::entry::Position;
-use crate::id::{Index, Offset, ShardId, Term};
+use millpond_base::class::Class;
+use millpond_base::entry::Position;
+use millpond_base::id::{Index, Offset, ShardId, Term};
+use millpond_block::BlockError;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShardError {

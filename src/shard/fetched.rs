@@ -1,10 +1,11 @@
 //! Verifies blocks that another replica sealed or compacted against this replica's own digest.
 
 use bytes::Bytes;
+use millpond_base::id::{Offset, ShardId};
+use millpond_base::mutant;
 
 use super::ShardError;
 use super::seal::{Digest, SealedBlock, check_span, join, prove};
-use crate::id::{Offset, ShardId};
 
 /// Decodes the blocks of a segment and checks that they hold exactly the offsets `from` to `to`, with this digest. Blocking.
 pub fn prove_fetched(

@@ -9,13 +9,16 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-use crate::block::BlockError;
-use crate::block::ids::{Filter, Ids};
-use crate::block::l0::{self, L0};
-use crate::block::records::Records;
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::id::{Index, Offset};
-use crate::limits::{BATCH_ROWS_MAX, BATCHES_PER_CHUNK, JOINED_BATCHES, JOINED_BYTES_MAX, JOINED_RAW_BYTES_MAX};
+use millpond_base::id::{Index, Offset};
+use millpond_base::limits::{
+    BATCH_ROWS_MAX, BATCHES_PER_CHUNK, JOINED_BATCHES, JOINED_BYTES_MAX, JOINED_RAW_BYTES_MAX,
+};
+use millpond_base::mutant;
+use millpond_block::BlockError;
+use millpond_block::ids::{Filter, Ids};
+use millpond_block::l0::{self, L0};
+use millpond_block::records::Records;
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
 
 /// A batch in the head, with its first offset and entry index.
 #[derive(Clone, Debug)]

@@ -8,10 +8,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::id::Key;
+use millpond_base::limits::{KEYS_PER_CHUNK, SNAPSHOT_VALUE_BYTES_MAX};
+use millpond_base::mutant;
 
 use super::ShardError;
-use crate::id::Key;
-use crate::limits::{KEYS_PER_CHUNK, SNAPSHOT_VALUE_BYTES_MAX};
 
 const STORED: usize = 44;
 

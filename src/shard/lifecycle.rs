@@ -22,9 +22,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::class::Class;
-use crate::entry::SegmentMeta;
-use crate::id::{Index, Offset};
+use millpond_base::class::Class;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{Index, Offset};
+use millpond_base::mutant;
+
 use crate::{limits, merging, retention};
 
 /// Settings that are fixed while a replica runs.

@@ -7,13 +7,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::ShardId;
+use millpond_block::l1::{CutRows, Encoder, L1};
+use millpond_block::rows::{Stream, Summary};
 
 use super::ShardError;
 use super::seal::{Digest, Proof, SealedBlock, check_span, join, prove};
-use crate::block::l1::{CutRows, Encoder, L1};
-use crate::block::rows::{Stream, Summary};
-use crate::entry::SegmentMeta;
-use crate::id::ShardId;
 
 /// The sort order within a segment: stream, timestamp, offset.
 type SortKey<'r> = (&'r Stream, i64, u64);

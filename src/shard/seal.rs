@@ -10,15 +10,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot};
+use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::limits::SEAL_RAW_BYTES_MAX;
+use millpond_base::mutant;
+use millpond_block::l1::{Encoder, L1};
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
 
 use super::keys::Captured;
 use super::streams::Streams;
 use super::{HeadView, ShardError};
-use crate::block::l1::{Encoder, L1};
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::entry::{Position, SegmentMeta, ShardSnapshot};
-use crate::id::{Index, Offset, ShardId};
-use crate::limits::SEAL_RAW_BYTES_MAX;
 
 /// The records that a seal cut from the head, and the shard's state at that entry.
 #[derive(Clone, Debug)]
@@ -178,7 +179,7 @@ impl SealJob {
         Ok(applied.sum)
     }
 
-    fn damaged(&self, offset: Offset, source: crate::block::BlockError) -> ShardError {
+    fn damaged(&self, offset: Offset, source: millpond_block::BlockError) -> ShardError {
         ShardError::Damaged { shard: self.shard, offset, source }
     }
 
@@ -269,7 +270,7 @@ pub(super) fn check_span(
     if summary.is_some_and(|summary| (Offset(summary.first_offset), Offset(summary.last_offset)) == offsets) {
         return Ok(());
     }
-    Err(ShardError::Unreadable { shard, source: crate::block::BlockError::Malformed { part: "offsets" } })
+    Err(ShardError::Unreadable { shard, source: millpond_block::BlockError::Malformed { part: "offsets" } })
 }
 
 /// The head's records in segment order.

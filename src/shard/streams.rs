@@ -1,17 +1,17 @@
 //! The active streams of a shard, used to enforce each tenant's stream limit.
 //!
 //! In a snapshot, entries are sorted by tenant and labels. Each is the little-endian u64 shard time of the stream's last record in
-//! milliseconds, followed by the stream as `crate::record::Stream` encodes it.
+//! milliseconds, followed by the stream as `millpond_base::record::Stream` encodes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::label::Labels;
+use millpond_base::limits::{SNAPSHOT_VALUE_BYTES_MAX, TENANTS_PER_SHARD_MAX};
+use millpond_block::rows::Stream;
 
 use super::{ShardError, ShardOptions};
-use crate::block::rows::Stream;
-use crate::label::Labels;
-use crate::limits::{SNAPSHOT_VALUE_BYTES_MAX, TENANTS_PER_SHARD_MAX};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Streams {

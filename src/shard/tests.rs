@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::class::Class;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{Index, Key, Offset, ShardId, Term};
+use millpond_base::label::Labels;
+use millpond_base::record::{Record, StreamRecords};
+use millpond_block::l0::Encoder;
+use millpond_block::l1::L1;
+use millpond_block::rows::Projection;
 use proptest::prelude::*;
 
 use super::command::{Command, SubBatch};
 use super::{Applied, Outcome, Proof, SealJob, SealedBlock, Shard, ShardError, ShardOptions, Taken, merge};
-use crate::block::l0::Encoder;
-use crate::block::l1::L1;
-use crate::block::rows::Projection;
-use crate::class::Class;
-use crate::entry::SegmentMeta;
-use crate::id::{Index, Key, Offset, ShardId, Term};
-use crate::label::Labels;
-use crate::record::{Record, StreamRecords};
 
 const OPTIONS: ShardOptions = ShardOptions { keys: 6, key_life: 1_000, streams_per_tenant: 3, stream_life: 500 };
 
@@ -573,7 +573,7 @@ proptest! {
 fn held(shard: &Shard) -> Vec<(u64, i64, String)> {
     let rows = shard.view().iter().map(|batch| batch.rows(Projection::ALL).unwrap()).collect::<Vec<_>>();
     let record =
-        |rows: &crate::block::rows::Rows, row| (rows.offset(row), rows.timestamp(row), rows.line(row).to_owned());
+        |rows: &millpond_block::rows::Rows, row| (rows.offset(row), rows.timestamp(row), rows.line(row).to_owned());
     rows.iter().flat_map(|rows| (0..rows.len()).map(|row| record(rows, row))).collect()
 }
 

@@ -25,8 +25,8 @@ pub fn set_aside(disk: &dyn Disk, into: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::disk::OpenMode;
-    use crate::storage::lossy::LossyDisk;
+    use crate::disk::OpenMode;
+    use crate::lossy::LossyDisk;
 
     const FILES: [&str; 4] = ["metadata/snapshot-1", "shards/0/3.blocks", "wal/00000001.seg", "meta.redb"];
 
@@ -48,7 +48,10 @@ mod tests {
             let first = set_aside(&disk, "aside-7");
             disk.crash();
             let registry_is_there = disk.file_bytes(REGISTRY).is_some();
-            assert!(first.is_err() || !registry_is_there, "the move succeeded but was not durable after {operations} operations");
+            assert!(
+                first.is_err() || !registry_is_there,
+                "the move succeeded but was not durable after {operations} operations"
+            );
             if registry_is_there {
                 set_aside(&disk, "aside-7").unwrap();
                 disk.crash();

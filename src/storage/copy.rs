@@ -16,14 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta};
+use millpond_base::id::{Index, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_there, remove_unless_leased};
 use super::repair::COPY;
 use super::segment::folder;
 use super::snapshot::{self, SnapshotError, failed};
-use crate::entry::{Position, SegmentMeta};
-use crate::id::{Index, ShardId};
 
 /// The suffix of a partially transferred file.
 pub const PART: &str = ".part";

@@ -13,7 +13,7 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use crate::limits::FILE_SYNC_BYTES;
+use millpond_base::limits::FILE_SYNC_BYTES;
 
 /// Returns whether the error means that the disk is full or the user's quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {

@@ -2,10 +2,9 @@
 
 use std::io;
 
+use millpond_base::class::Class;
+use millpond_base::id::{Index, ReplicaId, ShardId};
 use thiserror::Error;
-
-use crate::class::Class;
-use crate::id::{Index, ReplicaId, ShardId};
 
 #[derive(Debug, Error)]
 pub enum StorageError {
@@ -68,15 +67,10 @@ pub enum StorageError {
     },
     /// The WAL cannot grow because the disk is full. Stored data is safe, and small consensus records can still be written.
     #[error("the disk is full: cannot write {bytes} bytes to the WAL. Free space on the disk of the data directory")]
-    Full {
-        bytes: u64,
-    },
+    Full { bytes: u64 },
     /// A record does not fit in a WAL file.
     #[error("a record of {bytes} bytes exceeds the {bytes_max} bytes that a WAL file can hold")]
-    TooLarge {
-        bytes: u64,
-        bytes_max: u64,
-    },
+    TooLarge { bytes: u64, bytes_max: u64 },
     /// The requested entries are not in the WAL.
     #[error("the Raft log of {shard}, replica {replica}, does not contain entry {index}")]
     NotHeld {

@@ -139,7 +139,8 @@ impl StorageBackend for Overlay {
             let mut bytes = match state.pages.remove(&page) {
                 Some(bytes) => bytes,
                 None => {
-                    let mut bytes = vec![0; usize::try_from(PAGE).expect("the page size fits in usize")].into_boxed_slice();
+                    let mut bytes =
+                        vec![0; usize::try_from(PAGE).expect("the page size fits in usize")].into_boxed_slice();
                     self.read_below(&state, page * PAGE, &mut bytes)?;
                     bytes
                 }
@@ -156,8 +157,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::storage::disk::{Disk, OpenMode};
-    use crate::storage::lossy::LossyDisk;
+    use crate::disk::{Disk, OpenMode};
+    use crate::lossy::LossyDisk;
 
     #[derive(Clone, Debug)]
     enum Step {

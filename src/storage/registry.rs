@@ -199,7 +199,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::storage::lossy::LossyDisk;
+    use crate::lossy::LossyDisk;
 
     fn open(disk: &LossyDisk) -> Result<Registry, SnapshotError> {
         Registry::open(&(Arc::new(disk.clone()) as Arc<dyn Disk>))
@@ -238,7 +238,7 @@ mod tests {
         disk.set_capacity(0);
         let large = vec![7; 1 << 20];
         let refused = registry.set_roster(&large).unwrap_err();
-        assert_eq!(refused.class(), crate::class::Class::Retry, "{refused}");
+        assert_eq!(refused.class(), millpond_base::class::Class::Retry, "{refused}");
         disk.set_capacity(u64::MAX);
         registry.set_roster(&large).unwrap();
         assert_eq!(registry.roster().unwrap().as_deref(), Some(&large[..]));

@@ -13,15 +13,15 @@
 use std::fmt;
 use std::io;
 
+use millpond_base::class::Class;
+use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segments_within};
+use millpond_base::id::{Index, Offset, ShardId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::copy::{self, Measured, PART};
 use super::disk::{Disk, OpenMode, remove_if_there};
 use super::segment::{Segment, SegmentError, folder};
 use super::snapshot::{self, SnapshotError, failed};
-use crate::class::Class;
-use crate::entry::{Position, SegmentMeta, ShardSnapshot, segments_within};
-use crate::id::{Index, Offset, ShardId};
 
 pub(super) const COPY: &str = ".mend";
 
@@ -334,7 +334,8 @@ pub fn files(disk: &dyn Disk, shard: ShardId) -> Result<Files, SnapshotError> {
     });
     let Some(stored) = latest.newest else { return Ok(Files { damaged, ..Files::default() }) };
     let path = snapshot::path(shard, stored.snapshot.position.index);
-    let bytes = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("get the size of", &path))?;
+    let bytes =
+        disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(failed("get the size of", &path))?;
     Ok(Files { damaged, bytes, segments: stored.snapshot.segments })
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //! header  16 bytes: u32 magic "MPSG", u8 version 1, three zero bytes, u32 shard, u32 crc32c of the preceding 12 bytes
 //! blocks  contiguous, without gaps
-//! index   u32 stream count, then each stream as crate::record::Stream encodes it; u32 block count, then for each block:
+//! index   u32 stream count, then each stream as millpond_base::record::Stream encodes it; u32 block count, then for each block:
 //!           u64 position in the file   u32 length                    u64 xxh3-64 of its bytes
 //!           u64 lowest offset          u64 highest offset            u64 rows
 //!           i64 earliest time          i64 latest time               u64 raw bytes
@@ -34,11 +34,12 @@ pub use self::index::BlockEntry;
 use self::index::{decode_index, field, index_sum};
 pub use self::writer::SegmentWriter;
 use super::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_there, remove_unless_leased};
-use crate::class::Class;
-use crate::entry::{SegmentMeta, segment_offsets};
-use crate::id::{Offset, ShardId};
-use crate::limits::SEGMENT_INDEX_BYTES_MAX;
-use crate::record::{Stream, Summary};
+use millpond_base::class::Class;
+use millpond_base::entry::{SegmentMeta, segment_offsets};
+use millpond_base::id::{Offset, ShardId};
+use millpond_base::limits::SEGMENT_INDEX_BYTES_MAX;
+use millpond_base::mutant;
+use millpond_base::record::{Stream, Summary};
 
 const HEAD: usize = 16;
 const FOOT: usize = 56;
@@ -410,8 +411,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::label::Labels;
-    use crate::storage::lossy::LossyDisk;
+    use crate::lossy::LossyDisk;
+    use millpond_base::label::Labels;
 
     const SHARD: ShardId = ShardId(4);
 

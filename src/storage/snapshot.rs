@@ -27,16 +27,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::class::Class;
+use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot, segment_name};
+use millpond_base::id::{Index, Offset, ShardId, Term};
+use millpond_base::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 use redb::{Database, ReadableDatabase, TableDefinition};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{self, Disk, DiskFile, OpenMode, remove_if_there, remove_unless_leased};
 use super::redb_backend::{DiskBackend, Overlay};
 use super::segment::folder;
-use crate::class::Class;
-use crate::entry::{Position, SegmentMeta, ShardSnapshot, segment_name};
-use crate::id::{Index, Offset, ShardId, Term};
-use crate::limits::{REDB_CACHE_BYTES, SNAPSHOT_VALUE_BYTES_MAX};
 
 const VALUES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("values");
 const VERSION: u8 = 2;
@@ -508,7 +508,7 @@ mod tests {
     use redb::ReadableTable;
 
     use super::*;
-    use crate::storage::lossy::LossyDisk;
+    use crate::lossy::LossyDisk;
 
     const SHARD: ShardId = ShardId(2);
 

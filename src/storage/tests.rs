@@ -1,14 +1,14 @@
 //! Tests a shard's files across seals and crashes, against a model of the registered segments.
 
 use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta, ShardSnapshot};
+use millpond_base::id::{Index, Offset, ShardId, Term};
+use millpond_base::record::Summary;
 use proptest::prelude::*;
 
 use super::lossy::LossyDisk;
 use super::segment::{Segment, SegmentError, SegmentWriter, remove_unregistered};
 use super::snapshot::{self, SnapshotError};
-use crate::entry::{Position, SegmentMeta, ShardSnapshot};
-use crate::id::{Index, Offset, ShardId, Term};
-use crate::record::Summary;
 
 const SHARD: ShardId = ShardId(3);
 

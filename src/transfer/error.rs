@@ -9,7 +9,9 @@ use crate::versioned::VersionedError;
 #[derive(Debug, Error)]
 pub enum TransferError {
     /// The peer uses an unsupported message version.
-    #[error("a transfer message has version {found:?}, but this node supports {VERSION}: run the same version on all nodes")]
+    #[error(
+        "a transfer message has version {found:?}, but this node supports {VERSION}: run the same version on all nodes"
+    )]
     Version {
         /// `None` if the message is empty.
         found: Option<u8>,

@@ -26,6 +26,7 @@ use crate::id::{Index, NodeId, ShardId};
 use crate::limits::{
     TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_RETRY, TRANSFER_ROUNDS_MAX, TRANSFER_SOURCES_MAX,
 };
+use crate::mutant;
 use crate::storage::copy::{Arrived, Incoming, Installation, Local, Measured, PART};
 
 /// An input to a [`Fetch`]. `ticket` identifies the effect that the event completes, and events with stale tickets are ignored. A `String`
@@ -35,25 +36,13 @@ pub enum Event {
     /// Starts the transfer or advances time.
     Tick,
     /// The response to `AskManifest`.
-    Manifest {
-        ticket: u64,
-        outcome: Result<Manifest, Failure>,
-    },
+    Manifest { ticket: u64, outcome: Result<Manifest, Failure> },
     /// The response to `AskChunk`.
-    Chunk {
-        ticket: u64,
-        outcome: Result<Bytes, Failure>,
-    },
+    Chunk { ticket: u64, outcome: Result<Bytes, Failure> },
     /// The result of `Survey`.
-    Surveyed {
-        ticket: u64,
-        outcome: Result<Local, String>,
-    },
+    Surveyed { ticket: u64, outcome: Result<Local, String> },
     /// The result of `Append`.
-    Appended {
-        ticket: u64,
-        outcome: Result<(), String>,
-    },
+    Appended { ticket: u64, outcome: Result<(), String> },
     /// The result of `Measure`.
     Measured {
         ticket: u64,
@@ -61,10 +50,7 @@ pub enum Event {
         outcome: Result<Option<Measured>, String>,
     },
     /// The result of `Install`.
-    Installed {
-        ticket: u64,
-        outcome: Result<Installation, String>,
-    },
+    Installed { ticket: u64, outcome: Result<Installation, String> },
 }
 
 /// The reason that a request to a source failed.
@@ -82,20 +68,11 @@ pub enum Failure {
 #[derive(Debug)]
 pub enum Effect {
     /// List the local files with `storage::copy::survey`.
-    Survey {
-        ticket: u64,
-    },
+    Survey { ticket: u64 },
     /// Request a source's manifest.
-    AskManifest {
-        ticket: u64,
-        source: NodeId,
-    },
+    AskManifest { ticket: u64, source: NodeId },
     /// Request a chunk of a file from a source.
-    AskChunk {
-        ticket: u64,
-        source: NodeId,
-        request: ChunkRequest,
-    },
+    AskChunk { ticket: u64, source: NodeId, request: ChunkRequest },
     /// Write a chunk with `storage::copy::append`.
     Append {
         ticket: u64,
@@ -113,10 +90,7 @@ pub enum Effect {
         name: String,
     },
     /// Install the files with `storage::copy::install`.
-    Install {
-        ticket: u64,
-        incoming: Box<Incoming>,
-    },
+    Install { ticket: u64, incoming: Box<Incoming> },
     /// The snapshot is installed. This is the last effect.
     Arrived(Arrived),
     /// The transfer failed. Fetched files are kept for the next attempt. This is the last effect.
@@ -324,8 +298,7 @@ impl Fetch {
                 plan.arrived.insert(offset, piece);
             }
             Ok(piece) => {
-                let why =
-                    format!("node {} sent {} bytes instead of the requested {length}", plan.source, piece.len());
+                let why = format!("node {} sent {} bytes instead of the requested {length}", plan.source, piece.len());
                 self.fail(Failure::Lost(why));
             }
             Err(failure) => self.fail(failure),

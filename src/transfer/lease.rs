@@ -176,7 +176,11 @@ mod tests {
         assert!(!leases.hold(now, &snapshot::path(SHARD, Index(5))));
         let backup = leases.give(now, NODE, Purpose::Backup, SHARD, Index(7), &[]).unwrap();
         let path = snapshot::path(SHARD, Index(6));
-        assert_eq!(leases.used(now, NODE, second, SHARD, File::Snapshot), Some(path), "a backup's lease does not replace a replica's");
+        assert_eq!(
+            leases.used(now, NODE, second, SHARD, File::Snapshot),
+            Some(path),
+            "a backup's lease does not replace a replica's"
+        );
         assert!(leases.used(now, NODE, backup, SHARD, File::Snapshot).is_some());
         for shard in 0..TRANSFER_LEASES_MAX as u32 - 2 {
             leases.give(now, NodeId(9), Purpose::Replica, ShardId(shard), Index(1), &[]).unwrap();

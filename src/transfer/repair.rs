@@ -79,7 +79,9 @@ pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offe
         }
         Wanted::Snapshot(index) => {
             let found = manifest.position.index;
-            Err(format!("the newest snapshot of node {source} is through index {found}, but the one through {index} is needed"))
+            Err(format!(
+                "the newest snapshot of node {source} is through index {found}, but the one through {index} is needed"
+            ))
         }
     }
 }

@@ -68,7 +68,8 @@ impl Asked<'_> {
         while times.len() < RUNS && (times.len() < RUNS_LEAST || began.elapsed() < RUNS_WITHIN) {
             times.push(self.once(question).await?);
         }
-        let cpu = self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("the run count fits in u32");
+        let cpu =
+            self.node.cpu()?.saturating_sub(before) / u32::try_from(times.len()).expect("the run count fits in u32");
         times.sort_unstable();
         Ok((quantile(&times, 0.5), cpu))
     }

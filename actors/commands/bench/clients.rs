@@ -207,11 +207,7 @@ mod tests {
         assert_eq!(answer(StatusCode::TOO_MANY_REQUESTS, Some("3")), Some(Duration::from_secs(3)));
         assert_eq!(answer(StatusCode::TOO_MANY_REQUESTS, None), Some(WAIT));
         assert_eq!(answer(StatusCode::OK, None), None);
-        assert_eq!(
-            answer(StatusCode::SERVICE_UNAVAILABLE, Some("3")),
-            None,
-            "a 503 is an error, not backpressure"
-        );
+        assert_eq!(answer(StatusCode::SERVICE_UNAVAILABLE, Some("3")), None, "a 503 is an error, not backpressure");
     }
 
     #[test]

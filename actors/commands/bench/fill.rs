@@ -100,7 +100,11 @@ async fn fill_heads(filled: &mut Filled, heads: u64) -> Result<Held> {
         Pressure { writers_per_shard: 1, request_bytes: 64 << 10, patience: PATIENCE, bytes_per_second: None };
     let (writers, deadline) = (filled.traffic.start(pressure), Instant::now() + HEADS_FULL_WITHIN);
     while held.head_bytes < heads {
-        ensure!(Instant::now() < deadline, "timed out filling the heads: they hold {} of {heads} bytes", held.head_bytes);
+        ensure!(
+            Instant::now() < deadline,
+            "timed out filling the heads: they hold {} of {heads} bytes",
+            held.head_bytes
+        );
         sleep(LOOK_EVERY).await;
         held = Held::by(client, &url).await?;
     }

@@ -168,7 +168,12 @@ impl Plain {
             Ok(counts)
         };
         let [needle, absent, substring, password, word, pairs] = counts(0)?;
-        ensure!(needle == 1 && absent == 0, "{} occurs {needle} times (expected 1), {} occurs {absent} times (expected 0)", self.needle, self.absent);
+        ensure!(
+            needle == 1 && absent == 0,
+            "{} occurs {needle} times (expected 1), {} occurs {absent} times (expected 0)",
+            self.needle,
+            self.absent
+        );
         (self.day.substring, self.day.password) = (substring, password);
         (self.day.word, self.day.pairs) = (word, pairs);
         let [_, _, substring, password, word, pairs] = counts(self.short_at)?;

@@ -58,7 +58,8 @@ const PUSHES_READY: usize = 64;
 const LOOK_EVERY: u64 = 1 << 14;
 
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"Every result is checked against a reference count of the same lines, and a mismatch is reported as WRONG.
+#[command(
+    after_help = r#"Every result is checked against a reference count of the same lines, and a mismatch is reported as WRONG.
 
 The benchmark measures, in order:
   loading the data, including sealing and compaction
@@ -69,7 +70,8 @@ The benchmark measures, in order:
   64 query clients, without and with concurrent ingest
   with --input: the size of its lines as sealed blocks
 
-A measurement that has a target is marked PASS or MISS. For a quick run, use --rows 200000."#)]
+A measurement that has a target is marked PASS or MISS. For a quick run, use --rows 200000."#
+)]
 pub(super) struct Args {
     /// Number of records in the data set; 7,000,000 are about 1 GB
     #[arg(long, default_value_t = 7_000_000, value_parser = clap::value_parser!(u64).range(10_000..=100_000_000))]
@@ -300,7 +302,8 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
     };
     let answer: Value = serde_json::from_slice(&asked.get(&asked.url(&all)).await?)?;
     check(&all.expected, &answer).context("counting all records")?;
-    let count = |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("the response has no {path}"));
+    let count =
+        |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("the response has no {path}"));
     let (heads, records) =
         (count("/data/stats/ingester/totalLinesSent")?, count("/data/stats/summary/totalLinesProcessed")?);
     let sealed = 1.0 - heads / records;

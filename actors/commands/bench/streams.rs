@@ -40,12 +40,14 @@ const SERVICES: u64 = 20;
 const APART: u64 = 20_000_000;
 
 #[derive(ClapArgs, Debug)]
-#[command(after_help = r#"The node is filled with a very small head limit, so that it seals many segments, and is then restarted with default limits.
+#[command(
+    after_help = r#"The node is filled with a very small head limit, so that it seals many segments, and is then restarted with default limits.
 The benchmark then measures five queries (each checked against the data sent), pushes to all streams, and the node's memory.
 
 Examples:
   millpond bench streams
-  millpond bench streams --streams 1000 --segments 100 --bytes 8MB    a quick run"#)]
+  millpond bench streams --streams 1000 --segments 100 --bytes 8MB    a quick run"#
+)]
 pub(super) struct Args {
     /// Number of streams; each has records in many segments
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(100..=200_000))]

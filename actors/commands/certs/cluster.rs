@@ -63,9 +63,7 @@ pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<W
         if hosts.is_empty() {
             let _ = writeln!(text, "data = \"millpond-data/node-{node}\"");
         } else {
-            text.push_str(
-                "# Listen on all interfaces.\nhttp = \"0.0.0.0:3100\"\npeer = \"0.0.0.0:4100\"\n",
-            );
+            text.push_str("# Listen on all interfaces.\nhttp = \"0.0.0.0:3100\"\npeer = \"0.0.0.0:4100\"\n");
         }
         let _ = write!(
             text,
@@ -76,6 +74,7 @@ pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<W
         written.push(Written { file, what: format!("node {node}") });
     }
     super::folder::write(&place.cluster, &cluster, MODE)?;
-    written.insert(0, Written { file: place.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
+    written
+        .insert(0, Written { file: place.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
     Ok(written)
 }

@@ -146,7 +146,9 @@ impl Folder {
         let key = read_key(&of_key)?;
         let Some(certificate) = authorities.of_key(&key) else {
             let (file, of_key) = (file.display(), of_key.display());
-            bail!("{of_key} does not match any CA in {file}: add its certificate to that file, or restore the correct key");
+            bail!(
+                "{of_key} does not match any CA in {file}: add its certificate to that file, or restore the correct key"
+            );
         };
         Signer::new(certificate.clone(), key)
     }

@@ -90,12 +90,10 @@ struct Life {
 
 /// Create a client certificate for a role
 #[derive(ClapArgs, Debug)]
-#[command(
-    after_help = r#"Example:
+#[command(after_help = r#"Example:
   millpond certs client read
 
-The certificate grants the role for all tenants. For narrower access, create a token instead."#
-)]
+The certificate grants the role for all tenants. For narrower access, create a token instead."#)]
 struct Client {
     /// Role that the certificate grants
     #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]

@@ -191,7 +191,9 @@ fn write_records(out: &mut Vec<u8>, args: &Args, screen: &Screen, streams: &[Str
     let records = answer::records(streams, args.direction);
     match args.output.unwrap_or(Output::Lines) {
         Output::Chart => {
-            bail!("a chart requires a metric query, but this query returns records: count them, for example with rate({{..}}[1m])")
+            bail!(
+                "a chart requires a metric query, but this query returns records: count them, for example with rate({{..}}[1m])"
+            )
         }
         Output::Table => {
             let mut table = Table::new(["time", "stream", "line"].map(|title| (title.to_owned(), Side::Left)));

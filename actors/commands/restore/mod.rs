@@ -266,7 +266,10 @@ impl Target {
                 Outcome::Stored { .. } => return received.context("no response"),
                 Outcome::Refused { text, .. } => return received.context(text),
                 Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
-                    bail!("not acknowledged within {:?}; run the same command again to resume. Last error: {reason}", self.patience);
+                    bail!(
+                        "not acknowledged within {:?}; run the same command again to resume. Last error: {reason}",
+                        self.patience
+                    );
                 }
                 Outcome::Again { .. } => {
                     tokio::time::sleep(backoff).await;

@@ -28,7 +28,8 @@ const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such recor
  future, set the zone with --timezone";
 const AMBIGUOUS_DATE: &str = "a date with an ambiguous day and month order that the other dates do not resolve: such records get the current time. Set the order \
  with --date-order dmy or --date-order mdy";
-const OTHER_ORDER: &str = "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
+const OTHER_ORDER: &str =
+    "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
 
 /// An encoded batch of records, ready to send.
 pub(super) struct Batch {
@@ -164,7 +165,8 @@ impl Batcher {
         let (line, is_cut) = Line::of(record, &self.labels);
         self.push(&line);
         !is_cut
-            || self.complain(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
+            || self
+                .complain(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
     }
 
     /// Reports a skipped or truncated record, up to `REFUSED_NAMED_MAX` per file. Returns false if the sender has stopped.

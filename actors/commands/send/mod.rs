@@ -243,7 +243,9 @@ async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &Pr
     if let Some(reached) = batch.reached
         && let Err(error) = reached.place.save(&reached.state)
     {
-        bar.suspend(|| eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again"));
+        bar.suspend(|| {
+            eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again")
+        });
     }
     bar.inc(batch.read_bytes);
     bar.set_message(format!("{} records", summary.records));

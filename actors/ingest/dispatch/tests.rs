@@ -70,7 +70,9 @@ impl Ingester {
         for effect in self.dispatch.handle(self.now, &self.cluster, event) {
             match effect {
                 Effect::Send { flight, shard, to, payload } => {
-                    let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else { panic!("expected a batch command") };
+                    let Ok(Command::Batch { subs, in_part, .. }) = Command::decode(&payload) else {
+                        panic!("expected a batch command")
+                    };
                     let keys = subs.iter().map(|sub| sub.key.0).collect();
                     self.sent.push(Sent { flight, shard, to, keys, in_part });
                 }

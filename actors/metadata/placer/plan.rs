@@ -372,14 +372,22 @@ mod tests {
             (peer.active, peer.caught_up) = (false, false);
         }
         assert_eq!(say(&cluster, &led, soon).1, vec![], "the remaining replicas have no live majority");
-        assert_eq!(say(&cluster, &led, GRACE).1, [Command::CancelMove { id }], "the dead replica should be removed instead");
+        assert_eq!(
+            say(&cluster, &led, GRACE).1,
+            [Command::CancelMove { id }],
+            "the dead replica should be removed instead"
+        );
 
         apply(&mut cluster, &Command::ConfirmMove { id });
         assert_eq!(say(&cluster, &led, soon), (Stage::ChangingMembers, vec![]), "the replica may recover");
         assert_eq!(say(&cluster, &led, GRACE).1, [Command::WidenMove { id, remove: dies }]);
         apply(&mut cluster, &Command::WidenMove { id, remove: dies });
         led.members.voters.remove(&dead);
-        assert_eq!(say(&cluster, &led, GRACE), (Stage::ChangingMembers, vec![]), "only one of the two replicas has been removed");
+        assert_eq!(
+            say(&cluster, &led, GRACE),
+            (Stage::ChangingMembers, vec![]),
+            "only one of the two replicas has been removed"
+        );
         led.members.voters.retain(|id| *id == led.leader);
         assert_eq!(say(&cluster, &led, GRACE), (Stage::Ending, vec![Command::EndMove { id }]));
     }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::ops::Range;
 
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::kinds::Kinds;
@@ -13,7 +14,6 @@ use super::super::values::Values;
 use super::super::{BlockError, once};
 use super::cut::{Cutter, QUOTED, WORD};
 use super::read::Text;
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// Receives groups of similar lines.
 pub trait Gatherer {

@@ -8,9 +8,10 @@
 
 use std::ops::Range;
 
+use millpond_base::limits::TEMPLATE_VARIABLES_MAX;
+
 use super::super::masks::{WINDOW, is, letters, mask, within};
 use super::super::values::overwrite;
-use crate::limits::TEMPLATE_VARIABLES_MAX;
 
 /// The placeholder for a word that contains a digit.
 pub(super) const WORD: u8 = 0;

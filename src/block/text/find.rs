@@ -5,6 +5,8 @@
 use std::ops::Range;
 
 use memchr::memmem::Finder;
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::mutant;
 
 use super::super::BlockError;
 use super::super::masks::{WINDOW, is, mask, ones};
@@ -14,7 +16,6 @@ use super::cut::{QUOTED, WORD, variables};
 use super::read::{Template, Text};
 use super::sought::Sought;
 use super::wanted::{Fit, Words};
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// For at most this many rows, reconstructing the lines is cheaper than searching the whole block.
 const FEW_ROWS: usize = 32;
@@ -320,7 +321,8 @@ impl Text {
         let first = template.first + variables(&self.texts[template.from as usize..hit]) as u32;
         let conditions = || (first..).zip(words);
         // Start with a whole-word condition, which is the most selective.
-        let (best, words) = conditions().min_by_key(|(_, words)| words.fit != Fit::Whole).expect("there is at least one condition");
+        let (best, words) =
+            conditions().min_by_key(|(_, words)| words.fit != Fit::Whole).expect("there is at least one condition");
         let fits = match (words.fit, words.words.as_slice()) {
             (Fit::Whole, [word]) => Fits::Whole(word),
             (Fit::End, [word]) => Fits::End(word),

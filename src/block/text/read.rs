@@ -3,6 +3,9 @@
 use std::cell::OnceCell;
 
 use bytes::Bytes;
+use millpond_base::limits::{
+    BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
+};
 
 use super::super::column::{Reader, read_lengths};
 use super::super::frame::Container;
@@ -13,9 +16,6 @@ use super::super::{BlockError, once};
 use super::Columns;
 use super::cut::{self, QUOTED, WORD};
 use super::unpacked::Unpacked;
-use crate::limits::{
-    BLOCK_INFLATED_BYTES_MAX, BLOCK_RAW_BYTES, BLOCK_VALUES_MAX, TEMPLATE_VARIABLES_MAX, TEMPLATES_MAX,
-};
 
 /// One template, as a byte range of the templates column.
 #[derive(Clone, Copy, Debug)]

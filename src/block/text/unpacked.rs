@@ -1,11 +1,13 @@
 //! Decodes all values of a template column by column, which is faster than decoding them line by line.
 
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::mutant;
+
 use super::super::BlockError;
 use super::super::kinds::Kinds;
 use super::super::values::{SLACK, Value, overwrite};
 use super::cut::{Cutter, QUOTED};
 use super::read::{Template, Text};
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// The fully decoded lines of one template. Long values are stored in a pool owned by the caller.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aho_corasick::AhoCorasick;
 use memchr::memmem::Finder;
+use millpond_base::mutant;
 
 use super::cut::{QUOTED, WORD, is_word};
 use super::sought::{Digits, together};

@@ -1,5 +1,6 @@
 //! Splits lines into templates and values, and encodes their columns.
 
+use millpond_base::limits::{TEMPLATE_ROWS_LEAST, TEMPLATES_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::column::put;
@@ -10,7 +11,6 @@ use super::super::numbering::Numbering;
 use super::super::values::{Interner, Stores, Value};
 use super::cut::{Cutter, QUOTED};
 use super::{Columns, Line};
-use crate::limits::{TEMPLATE_ROWS_LEAST, TEMPLATES_MAX};
 
 /// The pseudo-template for a line that cannot be tokenized: the whole line is one value. Never stored.
 const UNCUT: &[u8] = &[QUOTED];

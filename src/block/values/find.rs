@@ -1,5 +1,7 @@
 //! Searches encoded values without decoding them all: integers by their byte planes, and dictionary-encoded values by their codes.
 
+use millpond_base::mutant;
+
 use super::super::BlockError;
 use super::super::picked::Picked;
 use super::super::planes::Numbers;

@@ -1,12 +1,13 @@
 //! Decodes values, reading only the required parts of the columns. Malformed input results in an error, never a panic.
 
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+
 use super::super::BlockError;
 use super::super::column::unzigzag;
 use super::super::masks::{WINDOW, all_within, ones};
 use super::super::planes::Numbers;
 use super::value::{Value, write_number};
 use super::{Hit, Shape, SingleTexts, Store, Stored, malformed};
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
 
 /// Random access to the values of one variable.
 #[derive(Debug)]

@@ -108,7 +108,10 @@ fn reading_one_variable_does_not_read_the_frames_of_others() {
     for (number, column) in columns.iter().enumerate() {
         let values = cursor.shape(VALUES).unwrap().open(&stored, VALUES);
         if number == 4 {
-            assert!(matches!(values, Err(BlockError::Checksum { .. })), "the corrupted last byte belongs to this variable");
+            assert!(
+                matches!(values, Err(BlockError::Checksum { .. })),
+                "the corrupted last byte belongs to this variable"
+            );
             continue;
         }
         let (values, mut last) = (values.unwrap(), Vec::new());

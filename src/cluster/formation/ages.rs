@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use millpond_base::id::{Boot, StoreId};
+use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
-
-use crate::id::{Boot, StoreId};
 
 /// The last generation that one incarnation of a node announced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Handles a process that connects with the id of an already connected node. It is either the same node after a power loss, or a duplicate
 //! that runs on a copy of the data directory, such as a cloned host.
 
+use millpond_base::mutant;
 /// The decision about a newly connecting process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {

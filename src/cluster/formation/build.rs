@@ -6,11 +6,10 @@
 
 use std::fmt;
 
+use millpond_base::class::Class;
+use millpond_base::id::{Level, NodeId};
+use millpond_base::limits;
 use serde::{Deserialize, Serialize};
-
-use crate::class::Class;
-use crate::id::{Level, NodeId};
-use crate::limits;
 
 /// The supported versions of the node-to-node protocol: hellos, Raft messages, calls and the commands in Raft logs. These are the cluster
 /// versions.

@@ -1,25 +1,19 @@
 //! Errors of the handshake and of cluster formation.
 
-use crate::class::Class;
-use crate::id::{ClusterId, NodeId, StoreId};
+use millpond_base::class::Class;
+use millpond_base::id::{ClusterId, NodeId, StoreId};
 
 /// The reason for rejecting a peer's hello. No other messages are exchanged with a rejected peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloRefusal {
     #[error("a peer has the same node id as this node ({node}); give each node a unique id")]
-    SameNode {
-        node: NodeId,
-    },
+    SameNode { node: NodeId },
     /// The peer was never a member, or has been removed.
     #[error("node {node} is not a member of the cluster")]
-    UnknownNode {
-        node: NodeId,
-    },
+    UnknownNode { node: NodeId },
     /// The hello exceeds the size limits.
     #[error("the hello of node {node} lists more nodes or settings than a cluster can have")]
-    Excessive {
-        node: NodeId,
-    },
+    Excessive { node: NodeId },
     #[error("node {node} has a different `{key}` in its cluster settings; make cluster.toml the same on all nodes")]
     Setting {
         node: NodeId,
@@ -27,32 +21,19 @@ pub enum HelloRefusal {
         key: String,
     },
     #[error("node {node} belongs to cluster {theirs}, but this node belongs to {ours}")]
-    OtherCluster {
-        node: NodeId,
-        ours: ClusterId,
-        theirs: ClusterId,
-    },
+    OtherCluster { node: NodeId, ours: ClusterId, theirs: ClusterId },
     #[error("node {node} has data directory {theirs}, but cluster {cluster} expects {recorded}; it must not vote")]
-    OtherStore {
-        node: NodeId,
-        cluster: ClusterId,
-        recorded: StoreId,
-        theirs: StoreId,
-    },
-    #[error("node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged")]
-    OlderFolder {
-        node: NodeId,
-    },
+    OtherStore { node: NodeId, cluster: ClusterId, recorded: StoreId, theirs: StoreId },
+    #[error(
+        "node {node} started from an older copy of its data directory, and lacks records and votes that it has acknowledged"
+    )]
+    OlderFolder { node: NodeId },
     #[error("node {node} belongs to cluster {cluster}, but this node's data directory does not")]
-    WithoutUs {
-        node: NodeId,
-        cluster: ClusterId,
-    },
-    #[error("node {node} claims to be in cluster {cluster}, but that id does not match the founding nodes and data directories it lists")]
-    Inconsistent {
-        node: NodeId,
-        cluster: ClusterId,
-    },
+    WithoutUs { node: NodeId, cluster: ClusterId },
+    #[error(
+        "node {node} claims to be in cluster {cluster}, but that id does not match the founding nodes and data directories it lists"
+    )]
+    Inconsistent { node: NodeId, cluster: ClusterId },
 }
 
 impl HelloRefusal {
@@ -88,11 +69,7 @@ pub enum FormError {
         "this data directory belongs to cluster {cluster}, but its stored membership does not list node {node} with directory id \
          {store}; start with an empty directory and run `millpond node replace`"
     )]
-    FolderChanged {
-        cluster: ClusterId,
-        node: NodeId,
-        store: StoreId,
-    },
+    FolderChanged { cluster: ClusterId, node: NodeId, store: StoreId },
     /// The node was removed from the cluster, or its data directory was replaced.
     #[error(
         "this data directory ({store}) is no longer registered for node {node} in cluster {cluster}: {}",
@@ -139,14 +116,9 @@ pub enum FormError {
     },
     /// An uninitialized node has found two different clusters.
     #[error("peers belong to different clusters, {one} and {other}; this node cannot tell which to join")]
-    TwoClusters {
-        one: ClusterId,
-        other: ClusterId,
-    },
+    TwoClusters { one: ClusterId, other: ClusterId },
     #[error("another process has node id {node}; give each node a unique id")]
-    SameNode {
-        node: NodeId,
-    },
+    SameNode { node: NodeId },
 }
 
 impl FormError {

@@ -22,7 +22,7 @@ mod words;
 
 use std::collections::BTreeMap;
 
-use crate::id::{Boot, ClusterId, NodeId, StoreId};
+use millpond_base::id::{Boot, ClusterId, NodeId, StoreId};
 
 pub use ages::{Ages, Lived};
 pub use arrival::Arrival;

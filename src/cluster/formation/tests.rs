@@ -1,8 +1,9 @@
 //! Tests of cluster formation and of the validation of hellos.
 
+use millpond_base::id::{Index, ReplicaId};
+use millpond_base::limits;
+
 use super::*;
-use crate::id::{Index, ReplicaId};
-use crate::limits;
 
 fn store(node: u64) -> StoreId {
     StoreId(u128::from(node) * 1000)

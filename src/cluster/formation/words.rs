@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::id::{Boot, ClusterId, Index, NodeId, ReplicaId, StoreId};
+use millpond_base::limits;
+use millpond_base::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::ages::Ages;
-use crate::id::{Boot, ClusterId, Index, NodeId, ReplicaId, StoreId};
-use crate::limits;
 
 /// The record of a cluster's formation, stored by every founder and every node that joins later. It never changes, and its hash is the
 /// cluster id.

@@ -4,6 +4,8 @@
 //! Operations are authorized the same way as in the HTTP routes. Access is measured by probing, independently of the grant comparison under
 //! test.
 
+use millpond_base::access::{AUDIT_TENANT, Grant, Identity, Operation, Role, TenantLimits, Token, TokenHash};
+use millpond_base::id::{Level, NodeId};
 use proptest::collection::{btree_set, vec};
 use proptest::option;
 use proptest::prelude::*;
@@ -12,9 +14,7 @@ use proptest::test_runner::RngSeed;
 use serde_json::{from_value, json};
 
 use super::{apply, placed_on};
-use crate::access::{AUDIT_TENANT, Grant, Identity, Operation, Role, TenantLimits, Token, TokenHash};
-use crate::cluster::{Applied, Cluster, Command};
-use crate::id::{Level, NodeId};
+use crate::{Applied, Cluster, Command};
 
 const TENANTS: [&str; 3] = ["a", "b", AUDIT_TENANT];
 /// No grant names this tenant.

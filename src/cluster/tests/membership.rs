@@ -1,8 +1,9 @@
 //! Tests of the node and move commands: their effects on the state and the conditions that reject them.
 
+use millpond_base::limits;
+use millpond_placement::Seat;
+
 use super::*;
-use crate::limits;
-use crate::placement::Seat;
 
 const METADATA: ShardId = ShardId::METADATA;
 
@@ -24,7 +25,9 @@ fn begun(cluster: &mut Cluster, shard: u32, add: Option<u64>, remove: Option<u64
 
 fn ended(cluster: &mut Cluster, id: MoveId) {
     let epoch = Epoch(cluster.shards().epoch.0 + 1);
-    let Applied::Ended { epoch: now, .. } = apply(cluster, &Command::EndMove { id }) else { panic!("the command was rejected") };
+    let Applied::Ended { epoch: now, .. } = apply(cluster, &Command::EndMove { id }) else {
+        panic!("the command was rejected")
+    };
     assert_eq!(now, epoch, "finishing a move must increment the epoch");
 }
 
@@ -111,7 +114,11 @@ fn a_replica_moves_from_one_node_to_another() {
     let under_way = begun(&mut cluster, 0, Some(4), Some(1));
     let (gone, come) = (under_way.remove.unwrap(), under_way.add.unwrap());
     assert_eq!(come, Seat { node: NodeId(4), replica: ReplicaId(highest.0 + 1) });
-    assert_eq!((cluster.shards().epoch, cluster.placement(ShardId(0))), (epoch, Some(&before)), "the placement must not change until the move ends");
+    assert_eq!(
+        (cluster.shards().epoch, cluster.placement(ShardId(0))),
+        (epoch, Some(&before)),
+        "the placement must not change until the move ends"
+    );
     assert_eq!(cluster.homes(ShardId(0)).len(), 4, "the joining replica must already have a location");
     assert_eq!(cluster.holds(NodeId(4), store(4))[&ShardId(0)], Duty::Joining(come.replica));
     assert_eq!(cluster.holds(NodeId(1), store(1))[&ShardId(0)], Duty::Leaving(gone.replica));
@@ -146,15 +153,27 @@ fn an_extended_removal_permanently_removes_both_replicas() {
     let shard = ShardId(0);
     let Move { id, .. } = begun(&mut cluster, 0, None, Some(2));
     let widen = |node: u64| Command::WidenMove { id, remove: NodeId(node) };
-    assert_eq!(refused(&mut cluster, &widen(3)), CommandRefusal::NotWidened { id }, "an unconfirmed move cannot be extended");
+    assert_eq!(
+        refused(&mut cluster, &widen(3)),
+        CommandRefusal::NotWidened { id },
+        "an unconfirmed move cannot be extended"
+    );
     apply(&mut cluster, &Command::ConfirmMove { id });
-    assert_eq!(refused(&mut cluster, &widen(2)), CommandRefusal::NotWidened { id }, "that replica is already being removed");
+    assert_eq!(
+        refused(&mut cluster, &widen(2)),
+        CommandRefusal::NotWidened { id },
+        "that replica is already being removed"
+    );
     assert_eq!(refused(&mut cluster, &widen(4)), CommandRefusal::NotHeld { shard, node: NodeId(4) });
     let Applied::Widened { widened } = apply(&mut cluster, &widen(3)) else { panic!("the command was rejected") };
     let leaving: Vec<NodeId> = widened.leaving().map(|seat| seat.node).collect();
     assert_eq!(leaving, [NodeId(2), NodeId(3)]);
     assert_eq!(apply(&mut cluster, &widen(3)), Applied::Nothing, "a duplicate command must be a no-op");
-    assert_eq!(refused(&mut cluster, &widen(1)), CommandRefusal::NotWidened { id }, "a removal can be extended only once");
+    assert_eq!(
+        refused(&mut cluster, &widen(1)),
+        CommandRefusal::NotWidened { id },
+        "a removal can be extended only once"
+    );
     assert_eq!(refused(&mut cluster, &Command::CancelMove { id }), CommandRefusal::Confirmed { id });
     let remove = Command::RemoveNode { node: NodeId(3) };
     assert_eq!(refused(&mut cluster, &remove), CommandRefusal::InMove { node: NodeId(3), shard, id });
@@ -168,7 +187,10 @@ fn an_extended_removal_permanently_removes_both_replicas() {
     for seat in widened.leaving() {
         assert!(!cluster.holds(seat.node, store(seat.node.0)).contains_key(&shard));
         let again = begun(&mut cluster, 0, Some(seat.node.0), None);
-        assert!(again.add.unwrap().replica > seat.replica.max(widened.also.unwrap().replica), "the node must get a new replica id");
+        assert!(
+            again.add.unwrap().replica > seat.replica.max(widened.also.unwrap().replica),
+            "the node must get a new replica id"
+        );
         apply(&mut cluster, &Command::CancelMove { id: again.id });
     }
 }
@@ -276,7 +298,11 @@ fn a_new_node_observes_the_metadata_group_and_can_be_promoted() {
     let wanted = cluster.wanted(METADATA).unwrap();
     ended(&mut cluster, under_way.id);
     assert_eq!(cluster.holds(node, store(4))[&METADATA], Duty::Voter(observer));
-    assert_eq!(cluster.holds(NodeId(1), store(1))[&METADATA], Duty::Observer(ReplicaId(1)), "a removed voter becomes an observer");
+    assert_eq!(
+        cluster.holds(NodeId(1), store(1))[&METADATA],
+        Duty::Observer(ReplicaId(1)),
+        "a removed voter becomes an observer"
+    );
     assert_eq!(cluster.wanted(METADATA), Some(wanted));
 }
 

@@ -2,11 +2,11 @@
 //! and moves start, finish and are cancelled in any order. Invariants are checked after every step. Finally the faults stop, and the plan
 //! must converge.
 
+use millpond_base::limits;
+use millpond_placement::{Desired, NodeView, Observed, ShardView, Wish, plan_moves};
 use proptest::sample::Index as Pick;
 
 use super::*;
-use crate::limits;
-use crate::placement::{Desired, NodeView, Observed, ShardView, Wish, plan_moves};
 
 const GRACE_MS: u64 = 3_000;
 const STEP_MS: u64 = 1_000;
@@ -176,7 +176,10 @@ impl World {
         let Wish { shard, add, remove, why } = wish;
         let placement = self.cluster.placement(shard).unwrap().clone();
         assert!(self.has_majority(&placement), "{wish:?} could not be committed");
-        assert!(add.is_none_or(|node| self.may_take(node, &placement, remove)), "{wish:?} has an ineligible target node");
+        assert!(
+            add.is_none_or(|node| self.may_take(node, &placement, remove)),
+            "{wish:?} has an ineligible target node"
+        );
         let draining = |node: NodeId| self.cluster.draining().contains(&node);
         let replica = remove.map(|node| (node, placement.replicas[&node]));
         let others_dead = || placement.replicas.iter().any(|(node, replica)| self.is_dead(*node, *replica));
@@ -374,7 +377,11 @@ impl World {
             }
             let copies = self.cluster.copies() as usize;
             if placement.shard != ShardId::METADATA {
-                assert!(placement.replicas.len() >= copies || !spare(None), "{} has too few replicas although a node is available", placement.shard);
+                assert!(
+                    placement.replicas.len() >= copies || !spare(None),
+                    "{} has too few replicas although a node is available",
+                    placement.shard
+                );
                 assert!(placement.replicas.len() <= copies, "{} has too many replicas", placement.shard);
                 well &= placement.replicas.len() == copies;
             }
@@ -448,7 +455,10 @@ fn a_lost_node_is_replaced_only_after_the_grace_period() {
     assert!(!wishes.is_empty() && wishes.iter().all(|wish| wish.why == MoveReason::Rehome), "{wishes:?}");
     world.settle();
     let holds = |placement: &Placement| placement.replicas.contains_key(&NodeId(1));
-    assert!(!world.groups().iter().any(holds), "the node must also leave the metadata group, which has three other voters");
+    assert!(
+        !world.groups().iter().any(holds),
+        "the node must also leave the metadata group, which has three other voters"
+    );
 }
 
 #[test]

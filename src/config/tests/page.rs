@@ -68,7 +68,9 @@ impl File {
             Self::Cluster => ("cluster", resolve("id = 1", text)?),
         };
         let mut shown: Table = config.to_toml().parse().unwrap();
-        let Some(Value::Table(mut settings)) = shown.remove(table) else { panic!("the output has a table for each file") };
+        let Some(Value::Table(mut settings)) = shown.remove(table) else {
+            panic!("the output has a table for each file")
+        };
         if matches!(self, Self::Cluster) {
             // The cookie is redacted in the output, but still has a default to check.
             settings.insert("cookie".to_owned(), config.cluster.cookie.reveal().into());

@@ -34,6 +34,7 @@ use super::{Committed, ConsensusError, Effect, Event, ReadLoss, Refusal, Role};
 use crate::entry::{Entry, EntryKind, HardState, Members, Position, Recovered};
 use crate::id::{Index, ReplicaId, ShardId, Term};
 use crate::limits;
+use crate::mutant;
 
 pub use self::start::{Knobs, ReplicaOptions, hard_state_behind};
 pub use self::status::{PeerState, PeerStatus, ReplicaStatus};
@@ -188,7 +189,11 @@ impl Replica {
             Event::SnapshotWritten { through } => self.snapshot_written(through),
             Event::Trim { through } => self.trim(through, effects),
             Event::Evict { through } => {
-                assert!(through <= self.applied(), "{}: cannot evict entry {through}, which is not applied", self.shard);
+                assert!(
+                    through <= self.applied(),
+                    "{}: cannot evict entry {through}, which is not applied",
+                    self.shard
+                );
                 self.raw.mut_store().evict(through);
             }
             Event::Fetched { number, entries } => return self.fetched(number, entries),
@@ -340,7 +345,11 @@ impl Replica {
 
     fn persisted_through(&mut self, number: u64, effects: &mut Vec<Effect>) {
         let expected = self.pending.front().map(|pending| pending.number);
-        assert!(expected == Some(number), "{}: write {number} completed, but the next pending write is {expected:?}", self.shard);
+        assert!(
+            expected == Some(number),
+            "{}: write {number} completed, but the next pending write is {expected:?}",
+            self.shard
+        );
         let mut writes = true;
         // Also release any following `Ready` without writes, which waited only to preserve the order.
         while writes {

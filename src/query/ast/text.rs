@@ -3,31 +3,12 @@
 
 use std::fmt;
 
+use millpond_base::matcher::Quoted;
+
 use super::{
     BinaryOp, Cardinality, Convert, Expr, Extraction, Grouping, LabelChoice, LabelFilter, LabelFormat, LabelSource,
     LineFilter, LogExpr, Matcher, Matching, MetricExpr, Needle, RangeExpr, Stage, Unwrap,
 };
-
-/// Formats a LogQL string literal.
-struct Quoted<'a>(&'a str);
-
-impl fmt::Display for Quoted<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("\"")?;
-        for c in self.0.chars() {
-            match c {
-                '"' => f.write_str("\\\"")?,
-                '\\' => f.write_str("\\\\")?,
-                '\n' => f.write_str("\\n")?,
-                '\r' => f.write_str("\\r")?,
-                '\t' => f.write_str("\\t")?,
-                c if c.is_control() => write!(f, "\\U{:08x}", u32::from(c))?,
-                c => write!(f, "{c}")?,
-            }
-        }
-        f.write_str("\"")
-    }
-}
 
 /// Formats a LogQL number literal.
 struct Real(f64);
@@ -40,7 +21,7 @@ impl fmt::Display for Real {
 }
 
 /// Formats nanoseconds as a LogQL duration, such as `1h30m`.
-pub(in crate::query) struct Span(pub(in crate::query) i64);
+pub(crate) struct Span(pub(crate) i64);
 
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,7 +52,7 @@ impl fmt::Display for Span {
 }
 
 /// Formats bytes as a LogQL size, such as `20KB`, in the largest unit that divides the value.
-pub(in crate::query) struct Size(pub(in crate::query) u64);
+pub(crate) struct Size(pub(crate) u64);
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,12 +79,6 @@ impl<T: fmt::Display> fmt::Display for Listed<'_, T> {
             write!(f, "{}{item}", if at > 0 { ", " } else { "" })?;
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for Matcher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}{}", self.name, self.op.as_str(), Quoted(&self.value))
     }
 }
 
@@ -134,7 +109,7 @@ impl fmt::Display for Extraction {
 }
 
 /// Keywords that start a stage when they directly follow `|`.
-pub(in crate::query) const STAGES: [&str; 11] = [
+pub(crate) const STAGES: [&str; 11] = [
     "json",
     "logfmt",
     "pattern",

@@ -3,11 +3,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use millpond_base::label::Labels;
+
 use super::Series;
-use crate::label::Labels;
-use crate::query::ast::{AggregateOp, Grouping};
-use crate::query::exact::{Moments, Sum, least, most};
-use crate::query::scan::grouped;
+use crate::ast::{AggregateOp, Grouping};
+use crate::exact::{Moments, Sum, least, most};
+use crate::scan::grouped;
 
 fn groups(grouping: &Grouping, series: Vec<Series>) -> BTreeMap<Labels, Vec<Series>> {
     let mut groups: BTreeMap<Labels, Vec<Series>> = BTreeMap::new();

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::label::Labels;
+use millpond_base::mutant;
+
 use super::{Operation, Series, some, united};
-use crate::label::Labels;
-use crate::query::ast::{BinaryOp, Cardinality, Grouping, Matching};
-use crate::query::error::{QueryError, Side};
-use crate::query::scan::grouped;
+use crate::ast::{BinaryOp, Cardinality, Grouping, Matching};
+use crate::error::{QueryError, Side};
+use crate::scan::grouped;
 
 /// The left and right series of one match group.
 #[derive(Default)]

@@ -8,10 +8,11 @@ mod replace;
 
 use std::collections::BTreeMap;
 
+use millpond_base::label::Labels;
+
 use super::ast::{AggregateOp, BinaryOp, MetricExpr};
 use super::error::QueryError;
 use super::plan::Points;
-use crate::label::Labels;
 
 /// A labeled time series.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,7 +64,9 @@ impl When {
         match expr {
             MetricExpr::Number(number) => Ok(Value::Scalar(*number)),
             MetricExpr::Vector(number) => Ok(Value::Vector(vec![self.constant(*number)])),
-            MetricExpr::Range(_) => Ok(Value::Vector(some(ranges.next().expect("each range aggregation has a result")))),
+            MetricExpr::Range(_) => {
+                Ok(Value::Vector(some(ranges.next().expect("each range aggregation has a result"))))
+            }
             MetricExpr::Aggregate { op, parameter, grouping, inner } => {
                 let series = vector(self.evaluate(inner, ranges)?);
                 Ok(Value::Vector(match op {
@@ -145,7 +148,9 @@ impl Operation {
             BinaryOp::Power => left.powf(right),
             BinaryOp::Compare(compare) if self.as_bool => f64::from(u8::from(compare.holds(&left, &right))),
             BinaryOp::Compare(compare) => return compare.holds(&left, &right).then_some(left),
-            BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => unreachable!("the parser allows set operators only between vectors"),
+            BinaryOp::And | BinaryOp::Or | BinaryOp::Unless => {
+                unreachable!("the parser allows set operators only between vectors")
+            }
         })
     }
 

@@ -1,11 +1,11 @@
 //! The `label_replace` function, which sets a label from the regex captures of another label.
 
+use millpond_base::label::Labels;
 use regex_automata::meta::Regex;
 
 use super::Series;
-use crate::label::Labels;
-use crate::query::error::QueryError;
-use crate::query::pattern::value_regex;
+use crate::error::QueryError;
+use crate::pattern::value_regex;
 
 /// A part of a replacement string.
 #[derive(Clone, Debug, PartialEq, Eq)]

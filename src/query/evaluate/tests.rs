@@ -1,8 +1,8 @@
 //! Table tests for metric expressions, mostly examples from the Loki and Prometheus documentation.
 
 use super::*;
-use crate::query::ast::Expr;
-use crate::query::parser;
+use crate::ast::Expr;
+use crate::parser;
 
 /// A test series: labels as `a=1,b=2`, and values by point. NaN marks a missing value.
 type Given = (&'static str, &'static [f64]);
@@ -227,7 +227,9 @@ fn nan_sorts_last_in_both_directions() {
     let Ok(Value::Vector(found)) = evaluated("sum(1 / X)", false, &[given]) else { panic!("expected a vector") };
     assert!(found[0].points[0].1.is_nan());
     for sort in ["sort", "sort_desc"] {
-        let Ok(Value::Vector(found)) = evaluated(&format!("{sort}(1 / X)"), true, &[given]) else { panic!("expected a vector") };
+        let Ok(Value::Vector(found)) = evaluated(&format!("{sort}(1 / X)"), true, &[given]) else {
+            panic!("expected a vector")
+        };
         assert_eq!(found[2].labels, series(&given[0]).labels, "{sort}");
     }
 }

@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::label::Labels;
+use millpond_base::limits::{FIELD_VALUES_HELD_MAX, FIELDS_HELD_MAX};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Field;
-use crate::label::Labels;
-use crate::limits::{FIELD_VALUES_HELD_MAX, FIELDS_HELD_MAX};
-use crate::query::ast::{LogExpr, Stage};
-use crate::query::pipeline::{ERROR, ERROR_DETAILS, Origin, Pipeline, Record, json_paths};
-use crate::query::time::duration;
+use crate::ast::{LogExpr, Stage};
+use crate::pipeline::{ERROR, ERROR_DETAILS, Origin, Pipeline, Record, json_paths};
+use crate::time::duration;
 
 /// A request for the fields of the newest records in [start, end).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

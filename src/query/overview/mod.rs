@@ -9,8 +9,13 @@ pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use detected::{FieldSet, FieldsQuery, FoundField};
+use millpond_base::label::Labels;
+use millpond_base::limits;
+use patterns::{FoundPattern, Miner, PatternsQuery};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use volume::{FoundVolume, Volume, VolumeBy, VolumeQuery};
 
 use super::ast::Expr;
 use super::error::QueryError;
@@ -19,11 +24,6 @@ use super::merge::Outcome;
 use super::parser;
 use super::partial::{Found, Pairs};
 use super::plan::{self, Points, Query, StreamsQuery, StreamsWant, Want};
-use crate::label::Labels;
-use crate::limits;
-use detected::{FieldSet, FieldsQuery, FoundField};
-use patterns::{FoundPattern, Miner, PatternsQuery};
-use volume::{FoundVolume, Volume, VolumeBy, VolumeQuery};
 
 /// A conservative estimate of the memory used by a label set or field, excluding its strings.
 const ITEM_BYTES: usize = 128;
@@ -396,7 +396,9 @@ mod tests {
     fn volume(parameters: VolumeParameters<'_>) -> Result<VolumeQuery, QueryError> {
         match Query::volume(r#"{app="a", env!="x"}"#, parameters)? {
             Query::Overview(Overview::Volume(query, _) | Overview::VolumeRange(query, _)) => Ok(query),
-            Query::Overview(_) | Query::Logs(_) | Query::Metric(_) | Query::Streams(_) => panic!("expected a volume query"),
+            Query::Overview(_) | Query::Logs(_) | Query::Metric(_) | Query::Streams(_) => {
+                panic!("expected a volume query")
+            }
         }
     }
 
@@ -440,11 +442,13 @@ mod tests {
 
     #[test]
     fn a_request_with_an_invalid_step_is_rejected() {
-        use crate::query::plan::ShardRequest;
+        use crate::plan::ShardRequest;
         let query = Query::stats(r#"{app="a"}"#, 0, 10).unwrap();
         let mut request = query.requests("t").remove(0);
         assert_eq!(ShardRequest::decode(&request.encode()).unwrap(), request);
-        let Want::Overview(OverviewWant::Volume(volume)) = &mut request.want else { panic!("expected a volume request") };
+        let Want::Overview(OverviewWant::Volume(volume)) = &mut request.want else {
+            panic!("expected a volume request")
+        };
         volume.buckets.step = 0;
         assert!(ShardRequest::decode(&request.encode()).is_err());
     }

@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
+use millpond_base::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX, PATTERNS_PER_ANSWER};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::limits::{PATTERN_LINE_BYTES_MAX, PATTERN_WORDS_MAX, PATTERNS_HELD_MAX, PATTERNS_PER_ANSWER};
-use crate::query::ast::Matcher;
-use crate::query::plan::Points;
+use crate::ast::Matcher;
+use crate::plan::Points;
 
 /// The placeholder for a variable.
 const ANY: &str = "<_>";

@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use millpond_base::label::Labels;
 use serde::{Deserialize, Serialize};
 
 use super::{ITEM_BYTES, Overviewed, labels};
-use crate::label::Labels;
-use crate::query::ast::Matcher;
-use crate::query::evaluate::Series;
-use crate::query::partial::{Pairs, pairs};
-use crate::query::plan::Points;
-use crate::query::scan::is_hidden;
+use crate::ast::Matcher;
+use crate::evaluate::Series;
+use crate::partial::{Pairs, pairs};
+use crate::plan::Points;
+use crate::scan::is_hidden;
 
 /// How streams are grouped into series.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,7 +22,9 @@ impl Parser {
             return Err(place.refuse(ParseCause::UnwrapOutside));
         }
         if self.is_symbol("[") {
-            return self.expected("a stage or the end of the query (a range is only valid in a function such as count_over_time or rate)");
+            return self.expected(
+                "a stage or the end of the query (a range is only valid in a function such as count_over_time or rate)",
+            );
         }
         Ok(LogExpr { matchers, stages })
     }

@@ -13,11 +13,12 @@ mod metric;
 #[cfg(test)]
 mod tests;
 
+use millpond_base::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX};
+
 use super::ast::{Expr, Matcher};
 use super::error::{ParseCause, QueryError};
 use super::lexer::{TextPosition, Token, tokens};
 use super::pattern;
-use crate::limits::{QUERY_DEPTH_MAX, QUERY_REGEXES_MAX, QUERY_TEXT_BYTES_MAX};
 
 const SELECTOR: &str = "a stream selector such as {app=\"x\"}";
 

@@ -155,7 +155,10 @@ fn errors_report_the_position_and_the_expected_input() {
         ("{a=\"b", "1, col 4: syntax error: the string that starts here is not closed"),
         ("{a=\"b\"} |= 'x'", "1, col 12: syntax error: unexpected character '\\''"),
         ("{a \"b\"} |= 'x'", "1, col 4: syntax error: expected one of = != =~ !~, found a string"),
-        ("sum(1 + 2)", "1, col 5: syntax error: expected a vector expression such as count_over_time(..), found a number"),
+        (
+            "sum(1 + 2)",
+            "1, col 5: syntax error: expected a vector expression such as count_over_time(..), found a number",
+        ),
         (
             "",
             "1, col 1: syntax error: expected a stream selector such as {app=\"x\"}, a number, or a function such as count_over_time, found end of the query",
@@ -168,14 +171,14 @@ fn errors_report_the_position_and_the_expected_input() {
             "{a=\"b\"} |",
             "1, col 10: syntax error: expected a label filter or one of json, logfmt, pattern, regexp, unpack, line_format, label_format, drop, keep, decolorize, unwrap, found end of the query",
         ),
-        ("{a=\"b\"}[5m]", "1, col 8: syntax error: expected a stage or the end of the query (a range is only valid in a function such as \
-         count_over_time"),
+        (
+            "{a=\"b\"}[5m]",
+            "1, col 8: syntax error: expected a stage or the end of the query (a range is only valid in a function such as \
+         count_over_time",
+        ),
         ("{a=\"b\"} + 1", "1, col 9: syntax error: expected a stage or the end of the query, found \"+\""),
         ("1 + {a=\"b\"}", "1, col 5: syntax error: expected a number or a function (wrap a log query in a function"),
-        (
-            "rate({a=\"b\"}[0s])",
-            "1, col 14: syntax error: expected a positive duration such as 5m, found duration 0s",
-        ),
+        ("rate({a=\"b\"}[0s])", "1, col 14: syntax error: expected a positive duration such as 5m, found duration 0s"),
         ("rate({a=\"b\"}[5])", "1, col 14: syntax error: expected a positive duration such as 5m, found number 5"),
         (
             "foo({a=\"b\"}[5m])",

@@ -4,8 +4,9 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use crate::label::{Labels, label_name};
-use crate::limits::{ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX};
+use millpond_base::label::{Labels, label_name};
+use millpond_base::limits::{ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX};
+use millpond_base::mutant;
 
 /// The label that holds the kind of a pipeline error.
 pub const ERROR: &str = "__error__";

@@ -6,10 +6,10 @@ use memchr::{memchr2_iter, memmem};
 
 use super::Processed;
 use super::fields::{ERROR, ERROR_DETAILS, Failure, Fields, Origin};
-use crate::query::ast::{LabelChoice, LabelFormat, LabelSource};
-use crate::query::error::QueryError;
-use crate::query::pattern::{LabelPattern, refuse_text};
-use crate::query::template::{Context, Template};
+use crate::ast::{LabelChoice, LabelFormat, LabelSource};
+use crate::error::QueryError;
+use crate::pattern::{LabelPattern, refuse_text};
+use crate::template::{Context, Template};
 
 fn template(text: &str) -> Result<Template, QueryError> {
     Template::new(text).map_err(|why| refuse_text("template", text, why))

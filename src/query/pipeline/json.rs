@@ -8,14 +8,14 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use memchr::memchr2;
+use millpond_base::label::{label_name, push_label_name};
+use millpond_base::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
 
 use super::fields::{Full, named};
 use super::{Broken, Failure, Found, Parser};
-use crate::label::{label_name, push_label_name};
-use crate::limits::{FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX};
-use crate::query::ast::Extraction;
-use crate::query::error::QueryError;
-use crate::query::pattern::refuse_text;
+use crate::ast::Extraction;
+use crate::error::QueryError;
+use crate::pattern::refuse_text;
 
 /// A JSON value.
 #[derive(Debug, PartialEq)]
@@ -261,7 +261,9 @@ impl<'a> Reader<'a> {
         let digits = self.rest().get(..4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let Some(digits) = digits else { return self.expected("four hexadecimal digits") };
         self.at += 4;
-        Ok(digits.iter().fold(0, |code, digit| code * 16 + char::from(*digit).to_digit(16).expect("the digits were checked above")))
+        Ok(digits
+            .iter()
+            .fold(0, |code, digit| code * 16 + char::from(*digit).to_digit(16).expect("the digits were checked above")))
     }
 }
 
@@ -292,8 +294,12 @@ impl Path {
                 let value = reader.value().map_err(|error| refuse(&error.details))?;
                 let part = match value {
                     Value::Text(key) => PathStep::Key(key.into_owned()),
-                    Value::Plain(number) => PathStep::Position(number.parse().map_err(|_| refuse("invalid array index"))?),
-                    Value::Null | Value::Nested(_) => return Err(refuse("expected a quoted key or an array index in brackets")),
+                    Value::Plain(number) => {
+                        PathStep::Position(number.parse().map_err(|_| refuse("invalid array index"))?)
+                    }
+                    Value::Null | Value::Nested(_) => {
+                        return Err(refuse("expected a quoted key or an array index in brackets"));
+                    }
                 };
                 parts.push(part);
                 reader.take(b']', "\"]\"").map_err(|error| refuse(&error.details))?;
@@ -403,7 +409,7 @@ fn flatten<'l>(line: &'l str, found: Found<'_, 'l>) -> Result<(), Broken> {
 }
 
 /// Maps each label that a plain `| json` would extract to its JSON path. Stops at the first syntax error.
-pub(in crate::query) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
+pub(crate) fn paths(line: &str) -> BTreeMap<String, Vec<String>> {
     type Paths = BTreeMap<String, Vec<String>>;
     fn walk(reader: &mut Reader<'_>, path: &mut Vec<String>, paths: &mut Paths) -> Read<()> {
         reader.object(&mut |reader, key| {

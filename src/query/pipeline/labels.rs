@@ -4,11 +4,11 @@
 //! whose label is missing or empty does not pass.
 
 use super::fields::{ERROR, ERROR_DETAILS, Failure, Fields};
-use crate::query::ast::{Compare, LabelFilter, MatchOp};
-use crate::query::error::QueryError;
-use crate::query::ip::IpRange;
-use crate::query::pattern::{LabelPattern, refuse_text};
-use crate::query::quantity;
+use crate::ast::{Compare, LabelFilter, MatchOp};
+use crate::error::QueryError;
+use crate::ip::IpRange;
+use crate::pattern::{LabelPattern, refuse_text};
+use crate::quantity;
 
 /// A compiled label filter.
 pub(super) enum LabelCondition {

@@ -6,11 +6,11 @@
 use std::borrow::Cow;
 
 use memchr::memchr2;
+use millpond_base::label::label_name;
 
 use super::json::unescaped;
 use super::{Broken, Failure, Found, Parser};
-use crate::label::label_name;
-use crate::query::ast::Extraction;
+use crate::ast::Extraction;
 
 /// The `| logfmt` stage.
 pub(super) struct Logfmt {

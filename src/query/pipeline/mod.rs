@@ -25,14 +25,14 @@ use super::capture::Capture;
 use super::error::{ParseCause, QueryError};
 use super::lexer::TextPosition;
 use super::pattern::{LineFilters, refuse_text};
-use crate::block::Varying;
-use crate::label::Labels;
-use crate::limits::QUERY_REGEXES_MAX;
 use fields::Full;
 use format::{Keep, LabelWriter, LineWriter};
 use json::Json;
 use labels::LabelCondition;
 use logfmt::Logfmt;
+use millpond_base::label::Labels;
+use millpond_base::limits::QUERY_REGEXES_MAX;
+use millpond_block::Varying;
 use regexp::Regexp;
 
 /// A stored record, as input to a pipeline.

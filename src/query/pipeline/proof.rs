@@ -7,9 +7,10 @@
 
 use std::borrow::Cow;
 
+use millpond_block::{Kind, Varying};
+
 use super::Parser;
 use super::json::Json;
-use crate::block::{Kind, Varying};
 
 /// Returns the indexes of the variables that the `wanted` labels depend on, or `None` if that cannot be proven.
 pub(super) fn telling(
@@ -103,8 +104,8 @@ fn is_number(line: &[u8], varying: &[Varying], number: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::query::ast::Stage;
-    use crate::query::pipeline::Pipeline;
+    use crate::ast::Stage;
+    use crate::pipeline::Pipeline;
 
     /// Returns the values of the relevant variables. In `marked`, a variable is written as `<`, a letter for its kind, its value and `>`.
     fn told(marked: &str, names: &[&str]) -> Option<Vec<String>> {

@@ -3,14 +3,14 @@
 
 use std::borrow::Cow;
 
+use millpond_base::label::is_label_name;
 use regex_automata::PatternID;
 use regex_automata::meta::Regex;
 
 use super::{Broken, Found, Parser};
-use crate::label::is_label_name;
-use crate::query::error::{ParseCause, QueryError};
-use crate::query::lexer::TextPosition;
-use crate::query::pattern::{line_regex, refuse_text};
+use crate::error::{ParseCause, QueryError};
+use crate::lexer::TextPosition;
+use crate::pattern::{line_regex, refuse_text};
 
 pub(super) struct Regexp {
     regex: Regex,

@@ -1,14 +1,14 @@
 //! Tests the pipeline stages with examples from the Loki documentation and with random lines.
 
+use millpond_base::limits::{
+    ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX, LINE_BYTES_MAX,
+    QUERY_REGEXES_MAX,
+};
 use proptest::prelude::*;
 use serde_json::Value;
 
 use super::*;
-use crate::limits::{
-    ERROR_DETAILS_BYTES_MAX, FIELD_BYTES_PER_RECORD_MAX, FIELDS_PER_RECORD_MAX, JSON_DEPTH_MAX, LINE_BYTES_MAX,
-    QUERY_REGEXES_MAX,
-};
-use crate::query::ast::{
+use crate::ast::{
     Compare, Convert, Extraction, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, MatchOp,
     Matcher, Needle, Unwrap,
 };

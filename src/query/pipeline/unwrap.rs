@@ -2,9 +2,9 @@
 
 use super::fields::{Failure, Fields};
 use super::labels::{LabelCondition, number};
-use crate::query::ast::{Convert, Grouping, Unwrap};
-use crate::query::error::QueryError;
-use crate::query::quantity;
+use crate::ast::{Convert, Grouping, Unwrap};
+use crate::error::QueryError;
+use crate::quantity;
 
 /// A compiled `unwrap` clause.
 pub struct Unwrapped {

@@ -3,15 +3,16 @@
 
 use std::ops::RangeInclusive;
 
+use millpond_base::id::ShardId;
+use millpond_block::minutes::MINUTE;
+use millpond_block::picked::Picked;
+use millpond_block::records::Records;
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::{BlockError, Sorter};
+
 use super::source::Source;
-use crate::block::minutes::MINUTE;
-use crate::block::picked::Picked;
-use crate::block::records::Records;
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::block::{BlockError, Sorter};
-use crate::id::ShardId;
-use crate::query::error::QueryError;
-use crate::query::pipeline::{Pipeline, Verdict};
+use crate::error::QueryError;
+use crate::pipeline::{Pipeline, Verdict};
 
 pub(super) struct Chunk<'a> {
     pub(super) shard: ShardId,

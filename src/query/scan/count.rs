@@ -3,22 +3,23 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use millpond_base::label::Labels;
+use millpond_base::limits::QUERY_BYTES_MAX;
+use millpond_block::minutes::MINUTE;
+use millpond_block::picked::Picked;
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::{Classifier, Sorter, Varying};
+
 use super::chunk::Chunk;
 use super::sample::{behind, process, read_lines, series_of};
 use super::wants::Known;
 use super::{Paced, Taken};
-use crate::block::minutes::MINUTE;
-use crate::block::picked::Picked;
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::block::{Classifier, Sorter, Varying};
-use crate::label::Labels;
-use crate::limits::QUERY_BYTES_MAX;
-use crate::query::ast::Grouping;
-use crate::query::error::QueryError;
-use crate::query::partial::{CountSeries, pairs};
-use crate::query::pipeline::{Pipeline, Record, Verdict, is_among, shown_name};
-use crate::query::plan::{CountQuery, Points};
-use crate::query::range::{Run, run, stretch};
+use crate::ast::Grouping;
+use crate::error::QueryError;
+use crate::partial::{CountSeries, pairs};
+use crate::pipeline::{Pipeline, Record, Verdict, is_among, shown_name};
+use crate::plan::{CountQuery, Points};
+use crate::range::{Run, run, stretch};
 
 /// A conservative estimate of the memory used by a series, excluding its labels and counts.
 const SERIES_BYTES: usize = 256;

@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use millpond_base::limits::PARTIAL_BYTES;
+use millpond_base::mutant;
+use millpond_block::picked::Picked;
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
+
 use super::chunk::Chunk;
 use super::{Pace, Paced, Taken};
-use crate::block::picked::Picked;
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::limits::PARTIAL_BYTES;
-use crate::query::error::QueryError;
-use crate::query::partial::{FoundRecord, FoundRecords, FoundStream, Pairs, pairs};
-use crate::query::pipeline::{Origin, Pipeline, Processed, Record};
+use crate::error::QueryError;
+use crate::partial::{FoundRecord, FoundRecords, FoundStream, Pairs, pairs};
+use crate::pipeline::{Origin, Pipeline, Processed, Record};
 
 /// A conservative estimate of a record's encoded size, excluding its strings.
 const RECORD_BYTES: usize = 64;

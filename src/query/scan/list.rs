@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::block::rows::Summary;
-use crate::label::Labels;
-use crate::limits::QUERY_BYTES_MAX;
-use crate::query::error::QueryError;
-use crate::query::partial::{Found, Pairs, pairs};
-use crate::query::plan::{StreamsQuery, StreamsWant};
-use crate::query::tenant_label::TENANT_LABEL;
+use millpond_base::label::Labels;
+use millpond_base::limits::QUERY_BYTES_MAX;
+use millpond_block::rows::Summary;
+
+use crate::error::QueryError;
+use crate::partial::{Found, Pairs, pairs};
+use crate::plan::{StreamsQuery, StreamsWant};
+use crate::tenant_label::TENANT_LABEL;
 
 pub(super) struct Lister {
     want: StreamsWant,
@@ -20,7 +21,7 @@ pub(super) struct Lister {
 }
 
 /// Returns true for internal labels of the form `__name__`, which are not listed. The tenant label is listed if the scan added it.
-pub(in crate::query) fn is_hidden(name: &str, tenant_label: bool) -> bool {
+pub(crate) fn is_hidden(name: &str, tenant_label: bool) -> bool {
     name.len() >= 4 && name.starts_with("__") && name.ends_with("__") && !(tenant_label && name == TENANT_LABEL)
 }
 

@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use millpond_base::id::ShardId;
+use millpond_base::label::Labels;
+use millpond_base::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
+use millpond_block::picked::Picked;
+use millpond_block::rows::{Projection, Rows, Summary};
+
 use super::chunk::Chunk;
 use super::count::{keeps, labels_bytes};
 use super::{Pace, Paced, Taken};
-use crate::block::picked::Picked;
-use crate::block::rows::{Projection, Rows, Summary};
-use crate::id::ShardId;
-use crate::label::Labels;
-use crate::limits::{QUERY_BYTES_MAX, QUERY_NUMBERS_MAX};
-use crate::query::ast::{Grouping, LabelSource, Stage};
-use crate::query::error::QueryError;
-use crate::query::partial::{FoldSeries, pairs};
-use crate::query::pipeline::{Failure, Fields, Pipeline, Processed, Record, Unwrapped};
-use crate::query::plan::{NumberQuery, Points};
-use crate::query::range::{Fold, Folds, Keep, Run, Sample, run};
+use crate::ast::{Grouping, LabelSource, Stage};
+use crate::error::QueryError;
+use crate::partial::{FoldSeries, pairs};
+use crate::pipeline::{Failure, Fields, Pipeline, Processed, Record, Unwrapped};
+use crate::plan::{NumberQuery, Points};
+use crate::range::{Fold, Folds, Keep, Run, Sample, run};
 
 /// Returns true if any stage needs the line.
 pub(super) fn read_lines(stages: &[Stage]) -> bool {

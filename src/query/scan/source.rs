@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::block::ids::Ids;
-use crate::block::l1::L1;
-use crate::block::records::Records;
-use crate::block::rows::{Stream, Summary};
-use crate::block::{BlockBytes, BlockError};
-use crate::id::ShardId;
-use crate::query::error::QueryError;
-use crate::shard::HeadBatch;
-use crate::storage::segment::{Segment, SegmentError};
+use millpond_base::id::ShardId;
+use millpond_block::ids::Ids;
+use millpond_block::l1::L1;
+use millpond_block::records::Records;
+use millpond_block::rows::{Stream, Summary};
+use millpond_block::{BlockBytes, BlockError};
+use millpond_shard::HeadBatch;
+use millpond_storage::segment::{Segment, SegmentError};
+
+use crate::error::QueryError;
 
 pub(super) enum Source {
     Head(Arc<HeadBatch>),

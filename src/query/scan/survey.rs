@@ -4,18 +4,19 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use millpond_base::label::Labels;
+use millpond_base::limits::QUERY_BYTES_MAX;
+use millpond_block::picked::Picked;
+use millpond_block::records::Records;
+use millpond_block::rows::{Projection, Rows, Stream, Summary};
+use millpond_block::{Alike, BlockError, Classifier, Gatherer, Sorter, Varying};
+
 use super::Stopped;
 use super::chunk::Chunk;
-use crate::block::picked::Picked;
-use crate::block::records::Records;
-use crate::block::rows::{Projection, Rows, Stream, Summary};
-use crate::block::{Alike, BlockError, Classifier, Gatherer, Sorter, Varying};
-use crate::label::Labels;
-use crate::limits::QUERY_BYTES_MAX;
-use crate::query::error::QueryError;
-use crate::query::overview::OverviewFound;
-use crate::query::overview::patterns::{Miner, PatternsQuery};
-use crate::query::overview::volume::{Amount, Volume, VolumeBy, VolumeQuery};
+use crate::error::QueryError;
+use crate::overview::OverviewFound;
+use crate::overview::patterns::{Miner, PatternsQuery};
+use crate::overview::volume::{Amount, Volume, VolumeBy, VolumeQuery};
 
 /// The metadata field that holds a record's log level.
 const LEVEL: &str = "detected_level";
@@ -246,8 +247,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::block::l1;
-    use crate::query::plan::Points;
+    use crate::plan::Points;
+    use millpond_block::l1;
 
     /// Generates lines from a few templates, some with quoted strings that have templates of their own.
     fn line() -> impl Strategy<Value = String> {

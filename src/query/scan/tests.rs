@@ -4,29 +4,27 @@ mod narrowed;
 mod plain;
 mod worlds;
 
-use proptest::prelude::*;
-
+use millpond_base::id::{Index, Key as RequestKey, Term};
+use millpond_base::label::Labels;
+use millpond_base::record::{Record, StreamRecords};
+use millpond_base::retention::Hidden;
+use millpond_block::l0;
+use millpond_block::minutes::MINUTE;
+use millpond_shard::{Applied, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
+use millpond_storage::lossy::LossyDisk;
+use millpond_storage::segment::SegmentWriter;
 use plain::*;
+use proptest::prelude::*;
 use worlds::*;
 
 use super::*;
-use crate::block::l0;
-use crate::block::minutes::MINUTE;
-use crate::id::{Index, Key as RequestKey, Term};
-use crate::label::Labels;
-use crate::query::ast::{
+use crate::ast::{
     Expr, FilterOp, LabelChoice, LabelFilter, LabelFormat, LabelSource, LineFilter, LogExpr, MatchOp, Matcher,
     MetricExpr, Needle, Stage,
 };
-use crate::query::merge::{AnswerRecord, Gather, Outcome, records};
-use crate::query::overview::{FieldParameters, Overviewed, VolumeParameters};
-use crate::query::plan::{Query, RangeParameters, StreamsQuery, StreamsWant};
-use crate::record::{Record, StreamRecords};
-use crate::retention::Hidden;
-
-use crate::shard::{Applied, Command, SealJob, Shard, ShardError, ShardOptions, SubBatch};
-use crate::storage::lossy::LossyDisk;
-use crate::storage::segment::SegmentWriter;
+use crate::merge::{AnswerRecord, Gather, Outcome, records};
+use crate::overview::{FieldParameters, Overviewed, VolumeParameters};
+use crate::plan::{Query, RangeParameters, StreamsQuery, StreamsWant};
 
 /// Returns the number of skipped chunks.
 fn skipped(considered: Considered) -> u64 {
@@ -196,7 +194,7 @@ proptest! {
         before in 0_i64..40,
     ) {
         let view = &worlds[0].view;
-        let Expr::Logs(logs) = crate::query::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
+        let Expr::Logs(logs) = crate::parser::parse(SELECTORS[selector].0).unwrap() else { panic!("expected a log query") };
         let direction = Direction::Backward;
         let want = Want::Records(LogQuery { logs, start, end: start + length, limit, direction, after: None });
         let hidden = Hidden { tenant: None, matchers: everything().matchers, before };
@@ -266,7 +264,7 @@ proptest! {
             .iter()
             .map(|(selector, before, tenant)| Hidden {
                 tenant: tenant.map(str::to_owned),
-                matchers: crate::query::parser::parse_selector(SELECTORS[*selector].0).unwrap(),
+                matchers: crate::parser::parse_selector(SELECTORS[*selector].0).unwrap(),
                 before: *before,
             })
             .collect();
@@ -485,7 +483,7 @@ fn another_tenant_sees_nothing() {
 
 #[test]
 fn long_lines_truncate_a_partial_result_below_the_message_limit() {
-    let line = "x".repeat(crate::limits::LINE_BYTES_MAX);
+    let line = "x".repeat(millpond_base::limits::LINE_BYTES_MAX);
     let sent = |timestamp| Sent { shard: 0, stream: 0, timestamp, line: line.clone(), level: None, seal: false };
     let world = world(0, &(0..40).map(|timestamp| vec![sent(timestamp)]).collect::<Vec<_>>());
     let parameters = RangeParameters { end: 100, limit: Some(30), ..Default::default() };

@@ -6,14 +6,15 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::block::records::Records;
-use crate::block::rows::{Stream, Summary};
-use crate::limits::SCAN_STREAMS_KNOWN;
-use crate::query::error::QueryError;
-use crate::query::pattern::StreamPattern;
-use crate::query::plan::ShardRequest;
-use crate::query::tenant_label::with_tenant_label;
-use crate::retention::Hidden;
+use millpond_base::limits::SCAN_STREAMS_KNOWN;
+use millpond_base::retention::Hidden;
+use millpond_block::records::Records;
+use millpond_block::rows::{Stream, Summary};
+
+use crate::error::QueryError;
+use crate::pattern::StreamPattern;
+use crate::plan::ShardRequest;
+use crate::tenant_label::with_tenant_label;
 
 /// A cache of one value per stream.
 #[derive(Debug)]
@@ -128,7 +129,7 @@ impl Wants {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::label::Labels;
+    use millpond_base::label::Labels;
 
     #[test]
     fn the_cache_computes_each_shared_stream_once() {

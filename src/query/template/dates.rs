@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::time::{civil_from_days, days_in, days_since_epoch};
+use millpond_base::time::{civil_from_days, days_in, days_since_epoch};
 
 const DAY: i64 = 86_400;
 const MONTHS: [&str; 12] = [

@@ -14,10 +14,7 @@ pub struct TemplateError {
 pub enum Cause {
     /// An unexpected token.
     #[error("expected {expected}, found {found}")]
-    Expected {
-        expected: &'static str,
-        found: String,
-    },
+    Expected { expected: &'static str, found: String },
     /// A character that cannot start a token.
     #[error("unexpected character {0:?}")]
     Character(char),
@@ -56,11 +53,7 @@ pub enum Cause {
     NotFunction(String),
     /// A function has the wrong number of arguments.
     #[error("{name} takes {wanted} arguments, not {found}")]
-    Arguments {
-        name: &'static str,
-        wanted: String,
-        found: usize,
-    },
+    Arguments { name: &'static str, wanted: String, found: usize },
     /// A regular expression that is not a string literal.
     #[error("the regular expression of {0} must be a string literal in the template; it cannot come from a record")]
     RegexElsewhere(&'static str),
@@ -69,17 +62,10 @@ pub enum Cause {
     Regex(String),
     /// The template exceeds a limit on the number of some element.
     #[error("too many {what}: at most {max} in one template")]
-    TooMany {
-        what: &'static str,
-        max: usize,
-    },
+    TooMany { what: &'static str, max: usize },
     /// An argument of the wrong type.
     #[error("{name}: expected {wanted}, found {found}")]
-    Type {
-        name: &'static str,
-        wanted: &'static str,
-        found: &'static str,
-    },
+    Type { name: &'static str, wanted: &'static str, found: &'static str },
     /// An argument with an invalid value.
     #[error("{name}: {text:?} is not a valid {wanted}")]
     Value {
@@ -90,11 +76,7 @@ pub enum Cause {
     },
     /// A comparison of incompatible types.
     #[error("{name}: incompatible types for comparison: {left} and {right}")]
-    Incomparable {
-        name: &'static str,
-        left: &'static str,
-        right: &'static str,
-    },
+    Incomparable { name: &'static str, left: &'static str, right: &'static str },
     /// A field access on a value that has no fields.
     #[error("cannot access field {name:?} of type {found}")]
     Field {
@@ -104,18 +86,12 @@ pub enum Cause {
     },
     /// An index outside a list or string.
     #[error("{name}: index {index} is out of range for length {length}")]
-    Index {
-        name: &'static str,
-        index: i64,
-        length: usize,
-    },
+    Index { name: &'static str, index: i64, length: usize },
     #[error("{0}: division by zero")]
     DivisionByZero(&'static str),
     /// The output or an intermediate string is too long.
     #[error("the template produces more than {max} bytes")]
-    TooLong {
-        max: usize,
-    },
+    TooLong { max: usize },
     /// Loops or functions on long strings exceeded the work limit.
     #[error("the template exceeds the work limit per record; use fewer loop iterations or shorter strings")]
     TooMuchWork,

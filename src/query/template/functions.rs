@@ -7,7 +7,7 @@ use super::dates::Time;
 use super::error::Cause;
 use super::value::{Output, Value, Work, from_json};
 use super::{number, printf, strings};
-use crate::query::quantity;
+use crate::quantity;
 
 /// The arguments of a function call and the remaining work allowance.
 pub(super) struct Call<'c, 'r> {

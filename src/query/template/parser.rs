@@ -2,14 +2,14 @@
 //!
 //! `define`, `template` and `block` are not supported. A LogQL template is a single string, and without them it cannot recurse.
 
+use millpond_base::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
 use regex_automata::meta::Regex;
 
 use super::error::{Cause, TemplateError};
 use super::functions::{self, Function};
 use super::lexer::{self, Token};
-use crate::limits::{QUERY_REGEXES_MAX, TEMPLATE_DEPTH_MAX};
-use crate::query::error::{ParseCause, QueryError};
-use crate::query::pattern;
+use crate::error::{ParseCause, QueryError};
+use crate::pattern;
 
 /// A template expression.
 #[derive(Clone, Debug)]

@@ -1,9 +1,9 @@
 //! Tests templates against the Loki and Go documentation.
 
+use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX};
 use proptest::prelude::*;
 
 use super::{Cause, Context, Template, TemplateError};
-use crate::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX};
 
 const LABELS: [(&str, &str); 16] = [
     ("a", "1"),

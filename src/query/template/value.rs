@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::rc::Rc;
 
+use millpond_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_WORK_MAX};
+
 use super::dates::Time;
 use super::error::Cause;
 use super::number;
-use crate::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_WORK_MAX};
 
 /// A template value.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,14 +1,14 @@
 //! Tests of receiving and installing a snapshot, including crashes.
 
+use millpond_base::entry::ShardSnapshot;
+use millpond_base::id::{Offset, Term};
+use millpond_base::label::Labels;
+use millpond_base::record::{Stream, Summary};
 use proptest::prelude::*;
 
 use super::*;
-use crate::entry::ShardSnapshot;
-use crate::id::{Offset, Term};
-use crate::label::Labels;
-use crate::record::{Stream, Summary};
-use crate::storage::lossy::LossyDisk;
-use crate::storage::segment::{Segment, SegmentWriter, remove_unregistered};
+use crate::lossy::LossyDisk;
+use crate::segment::{Segment, SegmentWriter, remove_unregistered};
 
 const SHARD: ShardId = ShardId(3);
 

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::storage::copy::tests::{seal, write_snapshot};
-use crate::storage::lossy::LossyDisk;
-use crate::storage::segment::SegmentWriter;
+use crate::copy::tests::{seal, write_snapshot};
+use crate::lossy::LossyDisk;
+use crate::segment::SegmentWriter;
 
 const SHARD: ShardId = ShardId(3);
 const INDEX: u64 = 40;
@@ -139,7 +139,9 @@ fn a_differently_encoded_segment_is_accepted_and_only_the_snapshot_is_rewritten(
     assert_eq!(other, theirs[1]);
     let Opened::Readable(segment) = open(&disk, SHARD, &ours[1]).unwrap() else { panic!("the segment is intact") };
     assert_eq!(segment.meta(), &theirs[1]);
-    let Assessment::Other(segment) = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else { panic!("the segment is only encoded differently") };
+    let Assessment::Other(segment) = assess(&disk, SHARD, (ours[1].from, ours[1].to)).unwrap() else {
+        panic!("the segment is only encoded differently")
+    };
     name_as_it_is(&disk, SHARD, segment.meta()).unwrap();
     disk.crash();
     assert_eq!(contents(&disk), [content(0, 1), content(1, 2), content(2, 1)]);
@@ -185,7 +187,9 @@ fn segments_that_a_peer_compacted_differently_are_replaced_by_its_files() {
         for meta in &theirs {
             bring(peer, disk, &meta.name()).unwrap();
         }
-        let Mended::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else { panic!("the replacement matches") };
+        let Mended::Done(found) = install_segments(disk, SHARD, &theirs).unwrap() else {
+            panic!("the replacement matches")
+        };
         assert!(found.iter().map(|segment| *segment.meta()).eq(theirs.iter().copied()));
         disk.crash();
         assert_eq!(files(disk, SHARD).unwrap().segments, theirs);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use millpond_base::limits::{BLOCK_INFLATED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
+use millpond_base::record::{Stream, Summary};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::HEAD;
-use crate::limits::{BLOCK_INFLATED_BYTES_MAX, SEGMENT_INDEX_BYTES_MAX};
-use crate::record::{Stream, Summary};
 
 /// The index entry of one block.
 #[derive(Clone, Debug, PartialEq, Eq)]

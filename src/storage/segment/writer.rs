@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{Offset, ShardId};
+use millpond_base::limits::BLOCK_INFLATED_BYTES_MAX;
+use millpond_base::mutant;
+use millpond_base::record::{Stream, Summary};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::index::{BlockEntry, encode_index, index_sum};
 use super::{FOOT, HEAD, MAGIC, MAGIC_END, SegmentError, VERSION, failed, folder, unfinished};
-use crate::entry::SegmentMeta;
-use crate::id::{Offset, ShardId};
-use crate::limits::BLOCK_INFLATED_BYTES_MAX;
-use crate::record::{Stream, Summary};
-use crate::storage::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_there};
+use crate::disk::{Disk, DiskFile, OpenMode, is_sync_due, remove_if_there};
 
 /// A segment that is being written.
 #[derive(Debug)]

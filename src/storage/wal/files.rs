@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use millpond_base::limits;
+
 use super::WalOptions;
 use super::format::{Header, NoHeader, RECORDS_AT, VERSIONS};
-use crate::limits;
-use crate::storage::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_there};
-use crate::storage::error::{StorageError, io_error};
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, remove_if_there};
+use crate::error::{StorageError, io_error};
 
 pub(super) const FOLDER: &str = "wal";
 const NEW: &str = "wal/new";

@@ -54,9 +54,9 @@
 use std::ops::Range;
 
 use crc32c::{crc32c, crc32c_append};
-
-use crate::entry::{EntryKind, HardState, Position};
-use crate::id::{Index, ReplicaId, ShardId, Term};
+use millpond_base::entry::{EntryKind, HardState, Position};
+use millpond_base::id::{Index, ReplicaId, ShardId, Term};
+use millpond_base::mutant;
 
 /// The offset of the first record, after the header sector.
 pub(super) const RECORDS_AT: u64 = 512;
@@ -211,7 +211,8 @@ pub(super) struct Slot {
 /// directly afterwards. Returns the chain value for the next record.
 pub(super) fn encode(into: &mut Vec<u8>, slot: Slot, owner: Owner, item: &Item, payload: &[u8]) -> u32 {
     let inline = item.inline_bytes();
-    let length = u32::try_from(inline + payload.len()).expect("a record fits in a WAL file, which is smaller than 4 GiB");
+    let length =
+        u32::try_from(inline + payload.len()).expect("a record fits in a WAL file, which is smaller than 4 GiB");
     let start = into.len();
     let (index, term) = item.numbers();
     let (kind, entry_kind) = item.code();

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use millpond_base::entry::{HardState, Position};
+use millpond_base::id::{Index, Term};
+
 use super::format::{Item, Owner};
-use crate::entry::{HardState, Position};
-use crate::id::{Index, Term};
-use crate::storage::error::StorageError;
+use crate::error::StorageError;
 
 /// The location of an entry's record in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,15 +27,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::entry::{Entry, HardState, Position, Recovered};
+use millpond_base::id::{Index, ReplicaId, ShardId};
+use millpond_base::limits;
+use millpond_base::mutant;
 
 use self::files::{Files, SegmentFile};
 use self::format::{Header, Item, MARK_BYTES, Owner, RECORD_BYTES, RECORDS_AT, Slot, VERSIONS, WalPosition, encode};
 use self::index::{Location, LogIndex};
-use crate::entry::{Entry, HardState, Position, Recovered};
-use crate::id::{Index, ReplicaId, ShardId};
-use crate::limits;
-use crate::storage::disk::Disk;
-use crate::storage::error::{StorageError, io_error};
+use crate::disk::Disk;
+use crate::error::{StorageError, io_error};
 
 /// Payloads up to this size are copied next to their record headers, because a short copy is cheaper than another buffer in a vectored
 /// write.
@@ -83,7 +84,12 @@ impl WalOptions {
                 self.reserve_bytes,
                 "it must be less than file_bytes",
             ),
-            (self.bytes_max / 4 >= self.segment_bytes, "bytes_max", self.bytes_max, "it must be at least four times file_bytes"),
+            (
+                self.bytes_max / 4 >= self.segment_bytes,
+                "bytes_max",
+                self.bytes_max,
+                "it must be at least four times file_bytes",
+            ),
             (
                 self.pin_bytes_max <= self.reserve_bytes / 4,
                 "pin_bytes_max",

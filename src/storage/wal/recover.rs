@@ -8,14 +8,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use millpond_base::id::Index;
+use millpond_base::mutant;
+
 use super::files::{FOLDER, Files, SegmentFile};
 use super::format::{Header, Item, RECORDS_AT, Slot, VERSIONS, WalPosition, encode};
 use super::index::{Location, LogIndex};
 use super::scan::{Found, Scanner};
 use super::{Pending, RecoveryReport, Segment, Wal, WalOptions, locate, salt};
-use crate::id::Index;
-use crate::storage::disk::Disk;
-use crate::storage::error::{StorageError, io_error};
+use crate::disk::Disk;
+use crate::error::{StorageError, io_error};
 
 const BROKEN: &str = "the chain of record checksums is broken";
 

@@ -5,13 +5,14 @@ use std::io;
 use std::ops::Range;
 
 use memchr::memmem;
+use millpond_base::mutant;
 
 use super::files::SegmentFile;
 use super::format::{
     Head, Header, Item, MARK_BYTES, MARK_MAGIC, Owner, RECORD_BYTES, RECORDS_AT, WalPosition, continued, decode,
     decode_lone_mark,
 };
-use crate::storage::error::{StorageError, io_error};
+use crate::error::{StorageError, io_error};
 
 /// The size of each read.
 const WINDOW_BYTES: u64 = 1 << 20;

@@ -5,11 +5,11 @@
 //! and once that mark is durable the file is free.
 
 use bytes::Bytes;
+use millpond_base::id::{Index, ShardId};
 
 use super::format::{Item, Owner};
 use super::{Space, Tended, Wal};
-use crate::id::{Index, ShardId};
-use crate::storage::error::StorageError;
+use crate::error::StorageError;
 
 /// The number of rounds needed to free one file.
 const GROUPS_TO_RECYCLE: usize = 3;

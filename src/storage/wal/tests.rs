@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use millpond_base::class::Class;
+use millpond_base::entry::{Entry, EntryKind, HardState, Position, Recovered};
+use millpond_base::id::{Index, ReplicaId, ShardId, Term};
 use proptest::prelude::*;
 
 use super::format::{Header, Item, RECORDS_AT, Slot, VERSIONS, WalPosition, decode, decode_lone_mark, encode};
 use super::{LogOp, Space, Wal, WalOptions};
-use crate::class::Class;
-use crate::entry::{Entry, EntryKind, HardState, Position, Recovered};
-use crate::id::{Index, ReplicaId, ShardId, Term};
-use crate::storage::disk::{Disk, OpenMode};
-use crate::storage::error::StorageError;
-use crate::storage::lossy::LossyDisk;
+use crate::disk::{Disk, OpenMode};
+use crate::error::StorageError;
+use crate::lossy::LossyDisk;
 
 const SHARD: ShardId = ShardId(1);
 const REPLICA: ReplicaId = ReplicaId(7);

@@ -60,7 +60,7 @@ proptest! {
         seen in 0..SEEN.len(),
         limit in 1_u64..20,
     ) {
-        let matchers = crate::query::parser::parse_selector(SEEN[seen]).unwrap();
+        let matchers = crate::parser::parse_selector(SEEN[seen]).unwrap();
         let pattern = StreamPattern::new(&matchers).unwrap();
         let shards = |keeps: &dyn Fn(&Sent) -> bool| -> Vec<World> {
             let of = |shard: usize| -> Vec<Vec<Sent>> {

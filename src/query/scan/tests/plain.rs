@@ -26,7 +26,7 @@ pub(super) fn passing(all: &[AnswerRecord], selector: usize, filter: usize) -> V
 }
 
 pub(super) fn everything() -> LogExpr {
-    match crate::query::parser::parse("{app=~`.+`}").unwrap() {
+    match crate::parser::parse("{app=~`.+`}").unwrap() {
         Expr::Logs(logs) => logs,
         Expr::Metric(_) => panic!("expected a log query"),
     }

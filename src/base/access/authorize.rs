@@ -1,0 +1,87 @@
+//! Decides whether a principal may perform an operation. No principal may grant or change more access than it has.
+//!
+//! A principal is *restricted* if it is bound to tenants or limited by a selector. It may view the cluster if it has the required role, but
+//! may not change it, because a backup, a restore or a new node gives access to the records of every tenant.
+
+use super::{AUDIT_TENANT, AccessError, Grant, Identity, Role, TenantLimits, Token};
+
+/// An operation that requires authorization.
+#[derive(Clone, Copy, Debug)]
+pub enum Operation<'a> {
+    /// Use a role within the principal's own tenants and streams, or read the state of the cluster.
+    Use(Role),
+    /// Use a role on the whole cluster.
+    ClusterWide(Role),
+    /// Create this token.
+    CreateToken(&'a Token),
+    /// List or revoke a token. `None` if no token has the given name.
+    ManageToken(Option<&'a Token>),
+    /// Read the limits of this tenant.
+    SeeLimits(&'a str),
+    /// Replace the limits of a tenant.
+    SetLimits { tenant: &'a str, before: TenantLimits, after: TenantLimits },
+}
+
+impl Grant {
+    /// Returns whether the grant is bound to tenants or limited by a selector.
+    pub fn is_restricted(&self) -> bool {
+        !self.tenants.is_empty() || !self.matchers.is_empty()
+    }
+
+    /// Returns whether `other` covers only tenants and streams that this grant covers.
+    ///
+    /// Selectors are compared matcher by matcher, so a narrower selector that is written differently is not recognized.
+    fn contains(&self, other: &Self) -> bool {
+        let tenants = self.tenants.is_empty() || !other.tenants.is_empty() && other.tenants.is_subset(&self.tenants);
+        // A selector does not restrict writes.
+        let only_sends = other.roles.iter().all(|role| *role == Role::Write);
+        tenants && (only_sends || self.matchers.iter().all(|matcher| other.matchers.contains(matcher)))
+    }
+}
+
+impl Identity {
+    /// Checks that this principal may perform the operation.
+    pub fn authorize(&self, operation: Operation<'_>) -> Result<(), AccessError> {
+        let name = || self.name.to_string();
+        let require = |holds: bool, error: &dyn Fn() -> AccessError| if holds { Ok(()) } else { Err(error()) };
+        match operation {
+            Operation::Use(role) => require(self.has(role), &|| AccessError::Role { name: name(), role }),
+            Operation::ClusterWide(role) => {
+                self.authorize(Operation::Use(role))?;
+                require(!self.grant.is_restricted(), &|| AccessError::Restricted { name: name() })
+            }
+            // An admin has every role, so the roles of the token need no check.
+            Operation::CreateToken(token) => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                require(self.grant.contains(&token.grant), &|| AccessError::WiderToken { name: name() })?;
+                match self.expires {
+                    Some(own) if token.expires.is_none_or(|expires| expires > own) => {
+                        let seconds = own.saturating_sub(token.created) / 1_000_000_000;
+                        Err(AccessError::LongerToken { name: name(), seconds })
+                    }
+                    Some(_) | None => Ok(()),
+                }
+            }
+            // A restricted admin gets the same error for a token that does not exist as for one of another tenant.
+            Operation::ManageToken(token) => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                let is_own = token.is_some_and(|token| self.grant.contains(&token.grant));
+                require(is_own || !self.grant.is_restricted(), &|| AccessError::OtherToken { name: name() })
+            }
+            Operation::SeeLimits(tenant) => {
+                self.authorize(Operation::Use(Role::Operate))?;
+                self.may_touch(tenant)
+            }
+            Operation::SetLimits { tenant, before, after } => {
+                self.authorize(Operation::Use(Role::Admin))?;
+                self.may_touch(tenant)?;
+                // Limits apply to streams outside a selector too, and a limit on the audit log hides or delays its records.
+                if self.is_narrowed() || tenant == AUDIT_TENANT {
+                    return self.authorize(Operation::ClusterWide(Role::Admin));
+                }
+                let allowed = !self.grant.is_restricted() || after.is_within(&before);
+                require(allowed, &|| AccessError::HigherLimits { name: name() })
+            }
+        }
+    }
+}

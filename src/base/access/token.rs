@@ -1,0 +1,73 @@
+//! The issued tokens and the tenant limits, as replicated to every node of a cluster.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{AccessError, Grant, Identity, TenantLimits};
+
+/// The SHA-256 hash of a token. The token itself is never stored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TokenHash(#[serde(with = "serde_bytes")] pub [u8; 32]);
+
+impl fmt::Debug for TokenHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [first, second, ..] = self.0;
+        write!(f, "TokenHash({first:02x}{second:02x}..)")
+    }
+}
+
+/// An issued access token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// Unique within the cluster.
+    pub name: String,
+    pub grant: Grant,
+    /// The creation time, in nanoseconds since the Unix epoch.
+    pub created: i64,
+    /// The expiry time, or `None` if the token is valid until revoked.
+    pub expires: Option<i64>,
+}
+
+/// The tokens and tenant limits of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    pub tokens: BTreeMap<TokenHash, Token>,
+    pub tenants: BTreeMap<String, TenantLimits>,
+}
+
+impl FromIterator<(TokenHash, Token)> for Access {
+    fn from_iter<T: IntoIterator<Item = (TokenHash, Token)>>(tokens: T) -> Self {
+        Self { tokens: tokens.into_iter().collect(), ..Self::default() }
+    }
+}
+
+impl Access {
+    /// Returns whether there are no tokens and no tenant limits.
+    pub fn is_empty(&self) -> bool {
+        self.tokens.is_empty() && self.tenants.is_empty()
+    }
+
+    /// Returns the tokens in arbitrary order.
+    pub fn tokens(&self) -> impl Iterator<Item = &Token> {
+        self.tokens.values()
+    }
+
+    /// Returns the tenants that have limits.
+    pub fn tenants(&self) -> &BTreeMap<String, TenantLimits> {
+        &self.tenants
+    }
+
+    /// Authenticates a token by its hash.
+    ///
+    /// # Errors
+    /// Returns `Unknown` or `Expired`.
+    pub fn identify(&self, hash: &TokenHash, now: i64) -> Result<Identity, AccessError> {
+        let Token { name, grant, expires, .. } = self.tokens.get(hash).ok_or(AccessError::Unknown)?;
+        if expires.is_some_and(|expires| expires <= now) {
+            return Err(AccessError::Expired { name: name.clone() });
+        }
+        Ok(Identity { name: name.as_str().into(), grant: grant.clone(), expires: *expires })
+    }
+}

@@ -1,0 +1,122 @@
+//! Millpond's identifiers, as newtypes so that they cannot be mixed up.
+//!
+//! This module has no dependencies on the rest of the crate.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! number {
+    ($(#[$doc:meta])* $name:ident($inner:ty)) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub $inner);
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}", self.0)
+            }
+        }
+    };
+}
+
+number! {
+    /// A node's configured id. Never zero.
+    NodeId(u64)
+}
+number! {
+    /// The id of one replica of a group. Never zero and never reused, even on the same node.
+    ReplicaId(u64)
+}
+number! {
+    /// The cluster version, which determines the formats and commands that nodes may use.
+    Level(u16)
+}
+number! {
+    /// A Raft term.
+    Term(u64)
+}
+number! {
+    /// An index in a group's Raft log. The first entry has index 1.
+    Index(u64)
+}
+number! {
+    /// The position of a record in its shard. Offsets are contiguous from 0 and never change.
+    Offset(u64)
+}
+number! {
+    /// The version of the shard map.
+    Epoch(u64)
+}
+number! {
+    /// One run of an actor on a node, such as a replica's. Larger is newer. Completions for older incarnations are dropped.
+    Incarnation(u64)
+}
+number! {
+    /// One run of a node's process. Larger is newer.
+    Boot(u64)
+}
+
+/// The id of a Raft group: a shard of records, or the metadata group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ShardId(pub u32);
+
+impl ShardId {
+    /// The metadata group, which stores membership, the shard map, tenants and epochs, but no records.
+    pub const METADATA: Self = Self(u32::MAX);
+}
+
+impl fmt::Display for ShardId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::METADATA { f.write_str("metadata") } else { write!(f, "shard-{}", self.0) }
+    }
+}
+
+macro_rules! wide {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub u128);
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{:032x}", self.0)
+            }
+        }
+    };
+}
+
+wide! {
+    /// A data directory's id, generated randomly on first use. A wiped directory gets a new one.
+    StoreId
+}
+wide! {
+    /// A cluster's id, fixed by the first entry of its metadata group.
+    ClusterId
+}
+wide! {
+    /// A hashed idempotency key, derived from the tenant and either the client's key or the decompressed body.
+    Key
+}
+
+impl Level {
+    /// The version of the first release.
+    pub const FIRST: Self = Self(1);
+    /// Adds the shard commands that require log format 3.
+    pub const PARTS: Self = Self(2);
+    /// Adds tokens and tenant limits.
+    pub const ACCESS: Self = Self(3);
+    /// Adds the `__tenant_id__` label to shard requests.
+    pub const TENANT_LABEL: Self = Self(4);
+    /// The newest version that this build supports.
+    pub const NEWEST: Self = Self::TENANT_LABEL;
+
+    /// Returns the encoding version of state and commands at this cluster version. Builds that do not support it refuse to decode them.
+    pub const fn encoding(self) -> u8 {
+        // Cluster version 1 was released with encoding version 3.
+        (self.0 as u8).saturating_add(2)
+    }
+}

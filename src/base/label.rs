@@ -1,0 +1,169 @@
+//! Labels: the sorted name-value pairs that identify a stream.
+//!
+//! This module does not know where labels come from or how queries select them.
+
+use std::borrow::Cow;
+use std::fmt::{self, Write};
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A stream's labels, sorted by name, with unique names. Cheap to clone and compared by content.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Labels(Arc<[(Box<str>, Box<str>)]>);
+
+impl Labels {
+    /// Sorts the pairs. For a duplicate name, the last value wins. Pairs with an empty value are dropped, because an empty label is an
+    /// absent one, as in Prometheus.
+    pub fn new<N: Into<Box<str>>, V: Into<Box<str>>>(pairs: impl IntoIterator<Item = (N, V)>) -> Self {
+        let mut pairs: Vec<(Box<str>, Box<str>)> = pairs.into_iter().map(|(n, v)| (n.into(), v.into())).collect();
+        pairs.sort_by(|a, b| a.0.cmp(&b.0));
+        let mut unique: Vec<(Box<str>, Box<str>)> = Vec::with_capacity(pairs.len());
+        for pair in pairs {
+            match unique.last_mut() {
+                Some(last) if last.0 == pair.0 => *last = pair,
+                _ => unique.push(pair),
+            }
+        }
+        unique.retain(|pair| !pair.1.is_empty());
+        Self(unique.into())
+    }
+
+    /// Returns a single label with an empty value, which no real stream has. It represents all streams that have the label.
+    pub fn naming(name: &str) -> Self {
+        Self([(Box::from(name), Box::from(""))].into())
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let at = self.0.binary_search_by(|pair| (*pair.0).cmp(name)).ok()?;
+        Some(&self.0[at].1)
+    }
+
+    /// Returns the pairs, sorted by name.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> + Clone {
+        self.0.iter().map(|(name, value)| (&**name, &**value))
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the total size of all names and values.
+    pub fn raw_bytes(&self) -> usize {
+        self.0.iter().map(|(name, value)| name.len() + value.len()).sum()
+    }
+
+    /// Returns the memory address. Labels with the same address are equal, and labels with different addresses may be too.
+    pub fn place(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+
+    /// Returns a hash that is stable across nodes and versions: the xxh3-64 of all names and values, each terminated by 0xff, which never
+    /// occurs in UTF-8.
+    pub fn hash(&self) -> u64 {
+        let mut bytes = Vec::with_capacity(self.0.iter().map(|(n, v)| n.len() + v.len() + 2).sum());
+        for (name, value) in self.iter() {
+            bytes.extend_from_slice(name.as_bytes());
+            bytes.push(0xff);
+            bytes.extend_from_slice(value.as_bytes());
+            bytes.push(0xff);
+        }
+        xxh3_64(&bytes)
+    }
+}
+
+/// Returns whether `name` is a valid label name: `[a-zA-Z_][a-zA-Z0-9_]*`.
+pub fn is_label_name(name: &str) -> bool {
+    let bytes = name.as_bytes();
+    bytes.first().is_some_and(|first| !first.is_ascii_digit())
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
+}
+
+/// Converts a key to a label name. Replaces each character other than ASCII letters, digits and `_` with `_`, and prefixes a leading digit
+/// with `_`.
+pub fn label_name(key: &str) -> Cow<'_, str> {
+    if key.is_empty() || is_label_name(key) {
+        return Cow::Borrowed(key);
+    }
+    let mut name = String::with_capacity(key.len() + 1);
+    if key.starts_with(|first: char| first.is_ascii_digit()) {
+        name.push('_');
+    }
+    push_label_name(&mut name, key);
+    Cow::Owned(name)
+}
+
+/// Appends `key` to a label name, replacing invalid characters. A leading digit is kept as it is.
+pub fn push_label_name(name: &mut String, key: &str) {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || character == '_';
+    name.extend(key.chars().map(|character| if is_plain(character) { character } else { '_' }));
+}
+
+impl fmt::Display for Labels {
+    /// Formats the labels as in LogQL, `{name="value", other="value"}`, escaping `"`, `\`, tabs and line endings.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("{")?;
+        for (at, (name, value)) in self.iter().enumerate() {
+            if at > 0 {
+                f.write_str(", ")?;
+            }
+            write!(f, "{name}=\"")?;
+            for character in value.chars() {
+                match character {
+                    '"' => f.write_str("\\\"")?,
+                    '\\' => f.write_str("\\\\")?,
+                    '\n' => f.write_str("\\n")?,
+                    '\r' => f.write_str("\\r")?,
+                    '\t' => f.write_str("\\t")?,
+                    other => f.write_char(other)?,
+                }
+            }
+            f.write_str("\"")?;
+        }
+        f.write_str("}")
+    }
+}
+
+impl fmt::Debug for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_sorted_and_deduplicated() {
+        let labels = Labels::new([("b", "1"), ("a", "2"), ("b", "3"), ("empty", "")]);
+        assert_eq!(labels.iter().collect::<Vec<_>>(), [("a", "2"), ("b", "3")]);
+        assert_eq!(labels.get("b"), Some("3"));
+        assert_eq!(labels.get("empty"), None);
+        assert_eq!(labels.raw_bytes(), 4);
+    }
+
+    #[test]
+    fn the_hash_is_stable_across_versions() {
+        assert_eq!(Labels::new([("a", "1")]).hash(), xxh3_64(b"a\xff1\xff"));
+        assert_ne!(Labels::new([("a", "1b")]).hash(), Labels::new([("a1", "b")]).hash());
+    }
+
+    #[test]
+    fn labels_are_formatted_as_logql() {
+        let labels = Labels::new([("a", "say \"x\"\n\\"), ("b", "caf\u{e9}")]);
+        assert_eq!(labels.to_string(), "{a=\"say \\\"x\\\"\\n\\\\\", b=\"caf\u{e9}\"}");
+    }
+
+    #[test]
+    fn a_label_name_is_an_identifier() {
+        assert!(is_label_name("_a9"));
+        for bad in ["", "9a", "a-b", "a.b", "\u{e9}"] {
+            assert!(!is_label_name(bad), "{bad}");
+        }
+    }
+}

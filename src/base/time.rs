@@ -1,0 +1,191 @@
+//! Parses and formats timestamps. This file handles RFC 3339, and `spelled` handles all other formats. The module does not read a clock.
+
+mod reading;
+mod spelled;
+mod zone;
+
+pub use reading::{DateEvidence, DateOrder, Time};
+pub use spelled::MONTHS;
+pub use spelled::Moment;
+pub use zone::Zone;
+
+const NANOS: i64 = 1_000_000_000;
+
+/// Parses an RFC 3339 timestamp, such as `2026-11-19T00:00:00.000000001+01:00`, into nanoseconds since the Unix epoch.
+///
+/// The `T` may be a space or lower case. Fractional digits after the ninth are dropped. A leap second maps to the following second. Returns
+/// `None` if the text is invalid or outside the years 1677 to 2262.
+pub fn parse_rfc3339(text: &str) -> Option<i64> {
+    let bytes = text.as_bytes();
+    let shape = bytes.len() >= 20
+        && bytes[4] == b'-'
+        && bytes[7] == b'-'
+        && matches!(bytes[10], b'T' | b't' | b' ')
+        && bytes[13] == b':'
+        && bytes[16] == b':';
+    if !shape {
+        return None;
+    }
+    let (year, month, day) = (digits(&bytes[..4])?, digits(&bytes[5..7])?, digits(&bytes[8..10])?);
+    let (hour, minute, second) = (digits(&bytes[11..13])?, digits(&bytes[14..16])?, digits(&bytes[17..19])?);
+    if !(1..=12).contains(&month) || !(1..=days_in(year, month)).contains(&day) {
+        return None;
+    }
+    if hour > 23 || minute > 59 || second > 60 {
+        return None;
+    }
+    let (nanos, zone) = fraction(&bytes[19..])?;
+    let seconds = days_since_epoch(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second - offset(zone)?;
+    to_nanos(seconds, nanos)
+}
+
+/// Combines seconds and nanoseconds, or returns `None` if the result is out of range. Also correct if the seconds are just below the range
+/// and the nanoseconds bring the total into it.
+pub fn to_nanos(seconds: i64, nanos: i64) -> Option<i64> {
+    if !(0..NANOS).contains(&nanos) {
+        return None;
+    }
+    i64::try_from(i128::from(seconds) * i128::from(NANOS) + i128::from(nanos)).ok()
+}
+
+fn digits(bytes: &[u8]) -> Option<i64> {
+    bytes.iter().try_fold(0, |number, byte| byte.is_ascii_digit().then(|| number * 10 + i64::from(byte - b'0')))
+}
+
+/// Parses an optional fractional second. Returns it in nanoseconds, with the remaining input.
+fn fraction(rest: &[u8]) -> Option<(i64, &[u8])> {
+    if !matches!(rest.first(), Some(b'.' | b',')) {
+        return Some((0, rest));
+    }
+    let length = rest[1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let kept = length.min(9);
+    if length == 0 {
+        return None;
+    }
+    let nanos = (kept..9).fold(digits(&rest[1..=kept])?, |nanos, _| nanos * 10);
+    Some((nanos, &rest[1 + length..]))
+}
+
+/// Parses a UTC offset into seconds east of UTC.
+fn offset(zone: &[u8]) -> Option<i64> {
+    match zone {
+        b"Z" | b"z" => Some(0),
+        [sign @ (b'+' | b'-'), hour @ .., b':', m1, m0] if hour.len() == 2 => {
+            let (hour, minute) = (digits(hour)?, digits(&[*m1, *m0])?);
+            let seconds = hour * 3_600 + minute * 60;
+            let sign = if *sign == b'+' { 1 } else { -1 };
+            (hour <= 23 && minute <= 59).then_some(sign * seconds)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the number of days in a month, numbered 1 to 12.
+pub fn days_in(year: i64, month: i64) -> i64 {
+    match month {
+        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
+        2 => 28,
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    }
+}
+
+/// Returns the days since 1970-01-01 in the Gregorian calendar. Internally years start in March, so that the leap day comes last.
+pub fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
+    let year = if month <= 2 { year - 1 } else { year };
+    let era = year.div_euclid(400);
+    let year_of_era = year.rem_euclid(400);
+    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
+    era * 146_097 + day_of_era - 719_468
+}
+
+/// Converts days since 1970-01-01 to a Gregorian year, month and day (Howard Hinnant, low-level date algorithms).
+pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
+    let days = days + 719_468;
+    let era = days.div_euclid(146_097);
+    let of_era = days.rem_euclid(146_097);
+    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
+    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let shifted = (5 * of_year + 2) / 153;
+    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
+    let year = year_of_era + era * 400 + i64::from(month <= 2);
+    (year, month, of_year - (153 * shifted + 2) / 5 + 1)
+}
+
+/// Formats a timestamp as RFC 3339 in UTC, without trailing zeros in the fraction.
+pub fn to_rfc3339(nanos: i64) -> String {
+    let seconds = nanos.div_euclid(NANOS);
+    let ((year, month, day), of_day) = (civil_from_days(seconds.div_euclid(86_400)), seconds.rem_euclid(86_400));
+    let (hour, minute, second) = (of_day / 3_600, of_day / 60 % 60, of_day % 60);
+    let fraction = format!(".{:09}", nanos.rem_euclid(NANOS));
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn timestamps_are_parsed_with_nanosecond_precision() {
+        for (text, want) in [
+            ("1970-01-01T00:00:00Z", 0),
+            ("1970-01-01T00:00:00.000000001Z", 1),
+            ("1969-12-31T23:59:59.999999999Z", -1),
+            ("2000-02-29T12:00:00+00:00", 951_825_600 * NANOS),
+            ("2026-11-19T00:00:00.037000001Z", 1_795_046_400 * NANOS + 37_000_001),
+            ("2026-11-19t01:30:00.5+01:30", 1_795_046_400 * NANOS + NANOS / 2),
+            ("2026-11-18 23:00:00,5-01:00", 1_795_046_400 * NANOS + NANOS / 2),
+            ("2016-12-31T23:59:60Z", 1_483_228_800 * NANOS),
+            ("2262-04-11T23:47:16.854775807Z", i64::MAX),
+            ("1677-09-21T00:12:43.145224192Z", i64::MIN),
+            ("1970-01-01T00:00:00.1234567899Z", 123_456_789),
+        ] {
+            assert_eq!(parse_rfc3339(text), Some(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_timestamps_are_rejected() {
+        for text in [
+            "",
+            "now",
+            "2026-11-19",
+            "2026-11-19T00:00:00",
+            "2026-11-19T00:00:00.Z",
+            "2026-13-19T00:00:00Z",
+            "2026-00-19T00:00:00Z",
+            "2026-02-29T00:00:00Z",
+            "2026-11-19T24:00:00Z",
+            "2026-11-19T00:60:00Z",
+            "2026-11-19T00:00:61Z",
+            "2026-11-19T00:00:00+1:00",
+            "2026-11-19T00:00:00+24:00",
+            "2026-11-19T00:00:00Zx",
+            "+026-11-19T00:00:00Z",
+            "2262-04-11T23:47:16.854775808Z",
+            "1677-09-21T00:12:43.145224191Z",
+        ] {
+            assert_eq!(parse_rfc3339(text), None, "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+
+        #[test]
+        fn arbitrary_text_never_panics(text in "(?s).{0,40}") {
+            let _ = parse_rfc3339(&text);
+        }
+
+        #[test]
+        fn each_month_starts_one_day_after_the_previous_one_ends(year in 1_i64..9999, month in 1_i64..=12) {
+            let last = days_since_epoch(year, month, days_in(year, month));
+            let (next_year, next_month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
+            prop_assert_eq!(days_since_epoch(next_year, next_month, 1), last + 1);
+        }
+    }
+}

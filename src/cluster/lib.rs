@@ -1,0 +1,246 @@
+//! The state of the metadata group: the cluster id, its members, the placement of every replica, and the moves in progress.
+//!
+//! [`Cluster`] is a replicated state machine: applying the same committed commands gives the same state on every node. [`Formation`] runs
+//! before the group exists, and decides whether this node may join one and which peers it accepts. Neither depends on consensus, networking
+//! or files.
+//!
+//! Every node runs a replica of the metadata group. A few are voters and have a placement like a shard; the others are observers (Raft
+//! learners). An observer keeps its replica id when it is promoted, and a demoted voter becomes its node's observer. A node whose data
+//! directory was lost gets a new observer replica, which coexists with the lost voter until that is removed.
+//!
+//! A command is encoded as MessagePack `[version, command]`, and a snapshot as `[version, state]`. Every release reads version 3; higher
+//! versions require a higher cluster version. The enclosing format checksums both.
+
+mod admit;
+mod apply;
+mod command;
+mod duty;
+mod formation;
+mod level;
+mod steer;
+mod told;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millpond_base::access::Access;
+use millpond_base::class::Class;
+use millpond_base::id::{ClusterId, Index, Level, NodeId, ReplicaId, ShardId, StoreId};
+use millpond_placement::{MemberState, Move, MoveId, Placement, ReplicaIds, ShardMap};
+use serde::{Deserialize, Serialize};
+
+pub use command::{Applied, Command, CommandRefusal};
+pub use duty::{Duty, Wanted};
+pub use formation::{
+    Ages, Arrival, Belonging, Build, BuildRefusal, Claim, Decision, Enrolled, Fingerprint, FormError, Formation,
+    Formed, Hello, HelloRefusal, Identity, Lived, MetadataGroup, Outside, Roll, Settings, Versions, cluster_id,
+};
+pub use level::Upgrade;
+pub use steer::{Group, Step};
+
+/// The range of encoding versions that this build reads.
+const OLDEST: u8 = Level::FIRST.encoding();
+const NEWEST: u8 = Level::NEWEST.encoding();
+
+/// A current or removed member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The id of the node's data directory.
+    pub store: StoreId,
+    /// The address that peers connect to.
+    pub address: String,
+    pub state: MemberState,
+    /// Nodes without a zone share the empty zone.
+    pub zone: String,
+}
+
+impl Member {
+    /// Creates an active member.
+    pub fn new(store: StoreId, address: String, zone: String) -> Self {
+        Self { store, address, state: MemberState::Active, zone }
+    }
+}
+
+/// The replicated state of the metadata group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cluster {
+    applied: Index,
+    identity: Option<ClusterId>,
+    members: BTreeMap<NodeId, Member>,
+    shards: ShardMap,
+    replica_ids: ReplicaIds,
+    /// The initial voters of each shard.
+    founders: BTreeMap<ShardId, BTreeSet<ReplicaId>>,
+    /// The replication factor, or 0 before the shards are placed.
+    copies: u32,
+    /// The voters of the metadata group.
+    metadata: Placement,
+    /// The non-voting replicas of the metadata group.
+    observers: BTreeMap<NodeId, ReplicaId>,
+    /// The moves in progress, at most one per group.
+    moves: BTreeMap<ShardId, Move>,
+    highest_move: MoveId,
+    /// Voting or joining replicas whose data directory is lost.
+    lost: BTreeSet<ReplicaId>,
+    /// Omitted at the first cluster version, whose nodes cannot decode this field.
+    #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
+    level: Level,
+    /// Omitted if empty, which it always is below [`Level::ACCESS`].
+    #[serde(default, skip_serializing_if = "Access::is_empty")]
+    access: Access,
+}
+
+fn first_level() -> Level {
+    Level::FIRST
+}
+
+fn is_first_level(level: &Level) -> bool {
+    *level == Level::FIRST
+}
+
+/// An error that prevents this node from following the metadata group.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// A committed command or a snapshot has an unsupported encoding version.
+    #[error(
+        "{what} has version {version}, but this build reads versions {OLDEST} to {NEWEST}; {}",
+        if *version > NEWEST { "upgrade this node" } else { "that version was never released, so start with an empty data directory" }
+    )]
+    Version { what: &'static str, version: u8 },
+    /// A committed command or a snapshot is malformed.
+    #[error("cannot decode {what} ({bytes} bytes)")]
+    Undecodable {
+        what: &'static str,
+        bytes: usize,
+        /// The decoder's error, or `None` if the version prefix is invalid.
+        source: Option<rmp_serde::decode::Error>,
+    },
+}
+
+impl ClusterError {
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Version { .. } | Self::Undecodable { .. } => Class::Fatal,
+        }
+    }
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self {
+            applied: Index(0),
+            identity: None,
+            members: BTreeMap::new(),
+            shards: ShardMap::default(),
+            replica_ids: ReplicaIds::after(ReplicaId(0)),
+            founders: BTreeMap::new(),
+            copies: 0,
+            metadata: Placement { shard: ShardId::METADATA, replicas: BTreeMap::new() },
+            observers: BTreeMap::new(),
+            moves: BTreeMap::new(),
+            highest_move: MoveId(0),
+            lost: BTreeSet::new(),
+            level: Level::FIRST,
+            access: Access::default(),
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns the cluster id, or `None` before the cluster is formed.
+    pub fn identity(&self) -> Option<ClusterId> {
+        self.identity
+    }
+
+    /// Returns all members, including removed ones.
+    pub fn members(&self) -> &BTreeMap<NodeId, Member> {
+        &self.members
+    }
+
+    /// Returns the shard map, which is empty with epoch 0 before the first placement. The epoch increases with every placement change,
+    /// including changes to the metadata group and lost replicas.
+    pub fn shards(&self) -> &ShardMap {
+        &self.shards
+    }
+
+    /// Returns the replication factor, or 0 before the first placement.
+    pub fn copies(&self) -> u32 {
+        self.copies
+    }
+
+    /// Returns the placement of the metadata group's voters, which is empty before the cluster is formed.
+    pub fn metadata(&self) -> &Placement {
+        &self.metadata
+    }
+
+    /// Returns the moves in progress.
+    pub fn moves(&self) -> &BTreeMap<ShardId, Move> {
+        &self.moves
+    }
+
+    /// Returns the voting or joining replicas whose data directory is lost. They must never be started again.
+    pub fn lost(&self) -> &BTreeSet<ReplicaId> {
+        &self.lost
+    }
+
+    /// Returns the access tokens and tenant limits.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Returns the allocator from which the first shard map takes its replica ids.
+    pub fn replica_ids(&self) -> ReplicaIds {
+        self.replica_ids
+    }
+
+    /// Returns the initial voters of a shard, regardless of its current membership. Replicas that are added later learn the membership from
+    /// the Raft log.
+    pub fn founders(&self, shard: ShardId) -> Option<&BTreeSet<ReplicaId>> {
+        self.founders.get(&shard)
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Applies a committed entry. An entry that was already applied is a no-op.
+    ///
+    /// # Errors
+    /// Fails if the payload cannot be decoded. The node must then stop following the group; other nodes may run a newer build.
+    pub fn apply(&mut self, index: Index, payload: &[u8]) -> Result<Applied, ClusterError> {
+        if index <= self.applied {
+            return Ok(Applied::Nothing);
+        }
+        let command = if payload.is_empty() { None } else { Some(Command::decode(payload)?) };
+        self.applied = index;
+        let outcome = command.map_or(Ok(Applied::Nothing), |command| self.carry_out(command));
+        Ok(outcome.unwrap_or_else(|why| Applied::Refused { why }))
+    }
+
+    /// Encodes the whole state as a snapshot.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self.level, self)
+    }
+
+    /// Decodes a snapshot.
+    pub fn decode(bytes: &[u8]) -> Result<Self, ClusterError> {
+        decode("a snapshot of the metadata group", bytes)
+    }
+}
+
+fn encode(level: Level, value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(&(level.encoding(), value)).expect("serializing plain data cannot fail")
+}
+
+fn decode<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &[u8]) -> Result<T, ClusterError> {
+    // `[version, value]`: 0x92 starts a two-element array, and a small integer takes one byte.
+    match bytes {
+        [0x92, OLDEST..=NEWEST, value @ ..] => rmp_serde::from_slice(value)
+            .map_err(|source| ClusterError::Undecodable { what, bytes: bytes.len(), source: Some(source) }),
+        [0x92, version @ 0..=0x7f, ..] => Err(ClusterError::Version { what, version: *version }),
+        [..] => Err(ClusterError::Undecodable { what, bytes: bytes.len(), source: None }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,150 @@
+//! Finds the log level in fields or labels. A level name takes precedence over a number, whose meaning depends on the logger.
+
+use millpond_base::record::Text;
+
+use super::{Level, of_line};
+
+/// The numeric scale implied by a field's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scale {
+    /// The scale of [`Level::of_number`], or the Windows scale in a Windows event.
+    Usual,
+    /// Python's, where 50 is critical.
+    Python,
+    /// OpenTelemetry's, with four numbers for each level.
+    OpenTelemetry,
+    /// A syslog severity, but only if the record comes from syslog or the journal, because jobs and tickets also have priorities.
+    Priority,
+}
+
+fn scale(name: &[u8]) -> Option<Scale> {
+    // Fast rejection for most names.
+    if !matches!(name.first()?.to_ascii_lowercase(), b'l' | b's' | b'p' | b'@') {
+        return None;
+    }
+    let mut lower = [0; 16];
+    let lower = lower.get_mut(..name.len())?;
+    lower.copy_from_slice(name);
+    lower.make_ascii_lowercase();
+    Some(match &*lower {
+        b"@l" | b"level" | b"lvl" | b"log_level" | b"log.level" | b"loglevel" | b"levelname" | b"level_name"
+        | b"leveldisplayname" | b"severity" | b"severity_text" | b"severitytext" => Scale::Usual,
+        b"severity_number" | b"severitynumber" => Scale::OpenTelemetry,
+        b"levelno" => Scale::Python,
+        b"priority" => Scale::Priority,
+        _ => return None,
+    })
+}
+
+/// Removes the color codes around a value.
+fn uncolored(value: &[u8]) -> &[u8] {
+    let Some(rest) = value.strip_prefix(b"\x1b[") else { return value };
+    let rest = rest.iter().position(|byte| *byte == b'm').map_or(rest, |end| &rest[end + 1..]);
+    rest.split(|byte| *byte == 0x1b).next().unwrap_or(rest)
+}
+
+fn of_windows_number(number: u16) -> Option<Level> {
+    // Event Viewer shows 0, which most security events have, as Information.
+    [Level::Info, Level::Critical, Level::Error, Level::Warn, Level::Info, Level::Trace]
+        .get(usize::from(number))
+        .copied()
+}
+
+fn search<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, line: &[u8]) -> Option<Level> {
+    let has = |wanted: &[&str]| {
+        fields.clone().any(|(name, _)| wanted.iter().any(|wanted| name.eq_ignore_ascii_case(wanted.as_bytes())))
+    };
+    let of_number = |name: &[u8], scale, number: u16| match scale {
+        Scale::Usual | Scale::Priority if number > 7 => Level::of_number(number).filter(|_| scale == Scale::Usual),
+        Scale::Usual if name == b"Level" && has(&["EventID", "ProviderName", "Channel", "LogName"]) => {
+            of_windows_number(number)
+        }
+        Scale::Priority if name != b"PRIORITY" && !has(&["syslog_identifier", "syslog_facility", "facility"]) => None,
+        // Docker's log drivers use 3 for all of stderr and 6 for all of stdout.
+        Scale::Usual | Scale::Priority if has(&["container_id"]) && matches!(number, 3 | 6) => {
+            Some(of_line(line)).filter(|level| *level != Level::Unknown).or(Level::of_number(number))
+        }
+        Scale::Usual => Level::of_number(number),
+        Scale::Priority => Some(Level::of_priority(number.try_into().ok()?, &[], line)),
+        Scale::Python => {
+            let levels =
+                [(10, Level::Debug), (20, Level::Info), (30, Level::Warn), (40, Level::Error), (50, Level::Critical)];
+            levels.into_iter().find(|(known, _)| *known == number).map(|(_, level)| level)
+        }
+        Scale::OpenTelemetry => {
+            let levels = [Level::Trace, Level::Debug, Level::Info, Level::Warn, Level::Error, Level::Fatal];
+            levels.get(usize::from(number.checked_sub(1)?) / 4).copied()
+        }
+    };
+    let mut numbered = None;
+    for (name, value) in fields.clone() {
+        let Some(scale) = scale(name) else { continue };
+        let value = uncolored(value).trim_ascii();
+        if let Some(level) = Level::of_word(value) {
+            return Some(level);
+        }
+        numbered = numbered.or_else(|| of_number(name, scale, std::str::from_utf8(value).ok()?.parse().ok()?));
+    }
+    numbered
+}
+
+/// Returns the level given by these names and values.
+pub(crate) fn of_fields<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Option<Level> {
+    search(fields, b"")
+}
+
+/// Returns the level given by a record's fields. The line is examined only if the fields hold a logger's default level.
+pub(in crate::normalize) fn stated<'a>(
+    fields: impl Iterator<Item = &'a (Text, Text)> + Clone,
+    line: &[u8],
+) -> Option<Level> {
+    search(fields.map(|(name, value)| (name.as_bytes(), value.as_bytes())), line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn level(fields: &[(&str, &str)], line: &str) -> Option<Level> {
+        search(fields.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())), line.as_bytes())
+    }
+
+    #[test]
+    fn level_is_read_from_common_field_names() {
+        for (fields, want) in [
+            (&[("app", "error"), ("Severity_Text", " WARN ")][..], Some(Level::Warn)),
+            (&[("level", "loud"), ("lvl", "dbg")], Some(Level::Debug)),
+            (&[("levels", "warn")], None),
+            (&[("level", "50")], Some(Level::Error)),
+            (&[("level", "3")], Some(Level::Error)),
+            (&[("level", "400")], Some(Level::Error)),
+            (&[("level", "notice")], Some(Level::Info)),
+            (&[("level", "SEVERE")], Some(Level::Error)),
+            (&[("PRIORITY", "6")], Some(Level::Info)),
+            (&[("priority", "1")], None),
+            (&[("levelno", "50")], Some(Level::Critical)),
+            (&[("severity_number", "17")], Some(Level::Error)),
+            (&[("levelname", "WARNING")], Some(Level::Warn)),
+            (&[("log.level", "ERROR")], Some(Level::Error)),
+            (&[("level", "\u{1b}[31merror\u{1b}[39m")], Some(Level::Error)),
+        ] {
+            assert_eq!(level(fields, ""), want, "{fields:?}");
+        }
+    }
+
+    #[test]
+    fn a_windows_event_has_its_own_scale() {
+        for (number, want) in [("0", Level::Info), ("2", Level::Error), ("3", Level::Warn), ("4", Level::Info)] {
+            assert_eq!(level(&[("Level", number), ("EventID", "4624")], ""), Some(want), "{number}");
+        }
+        assert_eq!(level(&[("Level", "4"), ("LevelDisplayName", "Information")], ""), Some(Level::Info));
+    }
+
+    #[test]
+    fn the_marker_of_a_line_overrides_only_a_default_priority() {
+        assert_eq!(level(&[("PRIORITY", "6")], "ERROR no disk"), Some(Level::Error));
+        assert_eq!(level(&[("PRIORITY", "6")], "error count is zero"), Some(Level::Info));
+        assert_eq!(level(&[("PRIORITY", "3")], "INFO started"), Some(Level::Error));
+        assert_eq!(level(&[("PRIORITY", "3"), ("CONTAINER_ID", "ab")], "INFO started"), Some(Level::Info));
+    }
+}

@@ -1,0 +1,342 @@
+//! Finds the level marker in a log line. A level word within the message, as in `GET /error.png` or `no error was found`, is not a marker.
+//!
+//! An Aho-Corasick automaton finds candidates in the first `LEVEL_SCAN_BYTES`, and the surrounding bytes decide whether each is a marker.
+//! The first certain marker wins. This is a cheap heuristic, not a parser.
+
+use std::sync::LazyLock;
+
+use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
+use millpond_base::limits::LEVEL_SCAN_BYTES;
+
+use super::Level;
+
+/// How far into a line a marker can override a default priority.
+const LEADING_BYTES: usize = 64;
+
+/// How many columns may precede a level that is not in upper case.
+const COLUMNS_BEFORE_MAX: usize = 3;
+
+/// Prefixes of level words and keys. The SIMD searcher supports up to 64 case-sensitive patterns.
+#[rustfmt::skip]
+const PATTERNS: [&str; 56] = [
+    "level", "Level", "LEVEL", "lvl", "LVL", "sever", "Sever", "SEVER",
+    "trace", "Trace", "TRACE", "TRC", "trce", "verbose", "Verbose", "VERBOSE", "VRB", "FINE",
+    "debug", "Debug", "DEBUG", "DBG", "dbug", "DBUG",
+    "info", "Info", "INF", "notice", "Notice", "NOTICE", "Note]", "LOG:", "LOG,",
+    "warn", "Warn", "WARN", "WRN",
+    "err", "Error", "ERR", "EROR", "fail:",
+    "crit", "Crit", "CRIT", "alert", "ALERT",
+    "fatal", "Fatal", "FATAL", "FTL", "panic", "PANIC", "emerg", "Emerg", "EMERG",
+];
+
+static AUTOMATON: LazyLock<AhoCorasick> = LazyLock::new(|| {
+    AhoCorasick::builder()
+        .match_kind(MatchKind::LeftmostFirst)
+        .kind(Some(AhoCorasickKind::DFA))
+        .build(PATTERNS)
+        .expect("a few short patterns fit an automaton")
+});
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Marker {
+    Certain(Level),
+    /// Used only if the line has no certain marker.
+    Likely(Level),
+}
+
+/// Returns the level of a line, or `Unknown` if it has no marker.
+pub(crate) fn of_line(line: &[u8]) -> Level {
+    match first_marker(&line[..line.len().min(LEVEL_SCAN_BYTES)]) {
+        Some(Marker::Certain(level) | Marker::Likely(level)) => level,
+        None => Level::Unknown,
+    }
+}
+
+/// Returns the level of a certain marker near the start of a line.
+pub(super) fn leading_marker(line: &[u8]) -> Option<Level> {
+    // In a JSON line, the level key can be anywhere.
+    let bytes = if line.starts_with(b"{") { LEVEL_SCAN_BYTES } else { LEADING_BYTES };
+    let end = bytes + line.iter().skip(bytes).take(16).take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    let Marker::Certain(level) = first_marker(&line[..line.len().min(end)])? else { return None };
+    Some(level)
+}
+
+fn first_marker(line: &[u8]) -> Option<Marker> {
+    if let Some(level) = of_prefix(line) {
+        return Some(Marker::Certain(level));
+    }
+    let mut likely = None;
+    for found in AUTOMATON.find_iter(line) {
+        let (before, rest) = line.split_at(found.start());
+        let (word, after) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).count());
+        let marker = of_key(before, word, after);
+        match marker.or_else(|| of_word(without_colors_at_end(before), word, without_colors_at_start(after))) {
+            Some(Marker::Certain(level)) => return Some(Marker::Certain(level)),
+            marker @ Some(Marker::Likely(_)) => likely = likely.or(marker),
+            None => {}
+        }
+    }
+    likely.or_else(|| starts_with_exception(line).then_some(Marker::Likely(Level::Error)))
+}
+
+/// Matches lines such as `TypeError: ..` and `java.io.IOException: ..`.
+fn starts_with_exception(line: &[u8]) -> bool {
+    let (name, rest) =
+        line.split_at(line.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'.').count());
+    matches!(rest, [] | [b':', b' ', ..]) && (name.ends_with(b"Error") || name.ends_with(b"Exception"))
+}
+
+/// Detects markers that only occur at the start of a line: klog's letter, a syslog priority, Redis's symbol, and an uncaught exception.
+fn of_prefix(line: &[u8]) -> Option<Level> {
+    let starts_with = |start: &str| line.starts_with(start.as_bytes());
+    match line {
+        [letter, b'0' | b'1', b'0'..=b'9', b'0'..=b'3', b'0'..=b'9', b' ', _, _, b':', ..] => {
+            let levels = [(b'I', Level::Info), (b'W', Level::Warn), (b'E', Level::Error), (b'F', Level::Fatal)];
+            levels.into_iter().find(|(known, _)| known == letter).map(|(_, level)| level)
+        }
+        [b'<', ..] => Level::of_number(split_priority(line)?.0.into()),
+        [b'1'..=b'9', ..] => of_redis(line),
+        [b'T' | b'E' | b'U', ..] => {
+            let starts = ["Traceback (most recent call last)", "Exception in thread \"", "Unhandled exception"];
+            starts.into_iter().any(starts_with).then_some(Level::Error)
+        }
+        _ => None,
+    }
+}
+
+/// Splits a line after a syslog priority such as `<165>`. Returns its severity and the rest.
+pub(crate) fn split_priority(line: &[u8]) -> Option<(u8, &[u8])> {
+    let rest = line.strip_prefix(b"<")?;
+    let digits = rest.iter().take(4).position(|byte| *byte == b'>')?;
+    let priority: u8 = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok().filter(|priority| *priority < 192)?;
+    Some((priority & 7, &rest[digits + 1..]))
+}
+
+/// Parses Redis lines such as `812:M 21 Dec 2026 20:00:00.000 # text`.
+fn of_redis(line: &[u8]) -> Option<Level> {
+    let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let [b':', b'M' | b'S' | b'C' | b'X', b' ', rest @ ..] = &line[digits..] else { return None };
+    match rest.split(|byte| *byte == b' ').nth(4)? {
+        b"." | b"-" => Some(Level::Debug),
+        b"*" => Some(Level::Info),
+        b"#" => Some(Level::Warn),
+        _ => None,
+    }
+}
+
+/// Parses key-value markers such as `level=warn`, `"severity": "WARN"` and `"logLevel":40`.
+fn of_key(before: &[u8], key: &[u8], after: &[u8]) -> Option<Marker> {
+    let keys = ["level", "lvl", "severity", "levelname", "severitytext", "leveldisplayname"];
+    keys.iter().find(|known| key.eq_ignore_ascii_case(known.as_bytes()))?;
+    let before = ["log", "Log", "log_", "log.", "@"]
+        .iter()
+        .find_map(|log| before.strip_suffix(log.as_bytes()))
+        .unwrap_or(before);
+    // Ignore keys such as `compression_level=` and `/search?level=`.
+    matches!(without_colors_at_end(before), [] | [.., b' ' | b'\t' | b'"' | b'\'' | b',' | b'{' | b'[' | b'|'])
+        .then_some(())?;
+    let rest = after.strip_prefix(b"_text").or_else(|| after.strip_prefix(b"_name")).unwrap_or(after);
+    let (rest, is_quoted) = without_quote(rest);
+    let [b'=' | b':', rest @ ..] = without_colors_at_start(rest).trim_ascii_start() else { return None };
+    let (rest, _) = without_quote(without_colors_at_start(rest).trim_ascii_start());
+    let value = &rest[..rest.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()];
+    // A number is not a log level in plain text, and uses another scale in a Windows event.
+    let is_inner = memchr::memchr_iter(b'{', before).count() > memchr::memchr_iter(b'}', before).count() + 1;
+    let is_number_known = is_quoted && key != b"Level" && !is_inner;
+    let number = || Level::of_number(std::str::from_utf8(value).ok()?.parse().ok()?).filter(|_| is_number_known);
+    let level = Level::of_word(value).or_else(number)?;
+    // A key inside a message or nested object ranks below the line's own key.
+    let is_in_message = is_in_quotes(before.strip_suffix(b"\"").filter(|_| is_quoted).unwrap_or(before));
+    Some(if is_inner || is_in_message { Marker::Likely(level) } else { Marker::Certain(level) })
+}
+
+/// Returns true if `text` ends inside a quoted string.
+fn is_in_quotes(text: &[u8]) -> bool {
+    memchr::memchr_iter(b'"', text).filter(|at| !text[..*at].ends_with(b"\\")).count() % 2 == 1
+}
+
+fn without_quote(text: &[u8]) -> (&[u8], bool) {
+    match text {
+        [b'\\', b'"', rest @ ..] | [b'"' | b'\'', rest @ ..] => (rest, true),
+        _ => (text, false),
+    }
+}
+
+/// Returns true if `before` looks like a complete line header, ending in a time, thread, process or source position.
+fn ends_header(before: &[u8]) -> bool {
+    let header = before.trim_ascii_end();
+    let last_word = header.rsplit(|byte| *byte == b' ').next().unwrap_or(header);
+    let is_time = last_word.iter().filter(|byte| **byte == b':').count() >= 2;
+    let is_end = matches!(header, [] | [.., b']' | b':' | b'|'] | [.., b' ', b'-']) || header.ends_with(b"PHP");
+    is_end || is_time || before.ends_with(b"\t")
+}
+
+fn of_word(before: &[u8], word: &[u8], after: &[u8]) -> Option<Marker> {
+    let is_attached = |byte: &u8| byte.is_ascii_alphanumeric() || b"_/\\=?&%$@".contains(byte);
+    let is_file_name = matches!(after, [b'.', next, ..] if next.is_ascii_alphanumeric());
+    // An HTTP method, as in `"TRACE / HTTP/1.1"`.
+    let is_method = before.ends_with(b"\"") && after.starts_with(b" /");
+    if before.last().is_some_and(is_attached) || after.first().is_some_and(is_attached) || is_file_name || is_method {
+        return None;
+    }
+    // PostgreSQL's `LOG:`.
+    let level = if word == b"LOG" { Level::Info } else { Level::of_word(word)? };
+    let is_enclosed = matches!(
+        (before.trim_ascii_end().last(), after.trim_ascii_start().first()),
+        (Some(b'[' | b':'), Some(b']')) | (Some(b'<'), Some(b'>')) | (Some(b'|'), Some(b'|'))
+    );
+    let is_column = matches!(before, [] | [.., b'\t']) && after.starts_with(b"\t")
+        || matches!(before, [b'"'] | [.., b',' | b';'] | [.., b',' | b';', b'"'])
+            && matches!(after, [b',' | b';', ..] | [b'"', b',' | b';', ..]);
+    let is_upper_case = word.iter().all(u8::is_ascii_uppercase);
+    let is_quoted = || is_in_quotes(before);
+    let is_after_header = || ends_header(before) || before.ends_with(b"\"") && is_quoted();
+    let is_label = after.starts_with(b":") || word.eq_ignore_ascii_case(b"fatal") && after.starts_with(b" error:");
+    // A later column, such as a CDN's result type `Error`, is not the log level.
+    let is_early = || before.iter().filter(|byte| b"\t,;".contains(byte)).count() <= COLUMNS_BEFORE_MAX;
+    if is_column && !before.starts_with(b"{") && (is_upper_case || is_early()) {
+        return Some(Marker::Certain(level));
+    }
+    if is_enclosed || is_label && is_after_header() || is_upper_case && !follows_prose(before) {
+        // In a JSON or logfmt line this may be part of the message, and the key may still follow.
+        return Some(if is_quoted() { Marker::Likely(level) } else { Marker::Certain(level) });
+    }
+    // Accept lines such as `Error reading the file`. The other level words start too many ordinary sentences.
+    let is_usual = ["debug", "info", "warn", "warning", "error", "fatal"]
+        .iter()
+        .any(|usual| word.eq_ignore_ascii_case(usual.as_bytes()));
+    let is_first_word = is_usual && matches!(after, [] | [b' ', ..]) && is_after_header();
+    is_first_word.then_some(Marker::Likely(level))
+}
+
+/// Returns true if `before` reads like a sentence, as in `state changed ERROR` or `no ERROR`. A single other word may be a logger or thread
+/// name.
+fn follows_prose(before: &[u8]) -> bool {
+    let Some(before) = before.strip_suffix(b" ") else { return false };
+    let is_plain =
+        |word: &&[u8]| word.len() > 1 && word[0].is_ascii_alphabetic() && word[1..].iter().all(u8::is_ascii_lowercase);
+    let words = before.rsplit(|byte| *byte == b' ');
+    let is_particle =
+        |word: &[u8]| matches!(word, b"no" | b"No" | b"an" | b"the" | b"to" | b"of" | b"with" | b"is" | b"was");
+    words.clone().next().is_some_and(is_particle) || words.take(2).filter(is_plain).count() == 2
+}
+
+fn is_color_parameter(byte: &&u8) -> bool {
+    byte.is_ascii_digit() || **byte == b';'
+}
+
+fn without_colors_at_end(mut text: &[u8]) -> &[u8] {
+    while let Some(rest) = text.strip_suffix(b"m")
+        && let Some(shorter) =
+            rest[..rest.len() - rest.iter().rev().take_while(is_color_parameter).count()].strip_suffix(b"\x1b[")
+    {
+        text = shorter;
+    }
+    text
+}
+
+/// Strips leading ANSI color codes.
+pub(crate) fn without_colors_at_start(mut text: &[u8]) -> &[u8] {
+    while let Some(rest) = text.strip_prefix(b"\x1b[")
+        && let Some(shorter) = rest[rest.iter().take_while(is_color_parameter).count()..].strip_prefix(b"m")
+    {
+        text = shorter;
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn level_markers_of_common_log_formats_are_detected() {
+        for (line, want) in [
+            ("081109 203615 148 INFO dfs.DataNode$PacketResponder: terminating", Level::Info),
+            ("[Sun Dec 04 04:47:44 2005] [error] mod_jk child workerEnv in error state 6", Level::Error),
+            ("[Mon Dec 21 20:00:00 2026] [core:notice] no error", Level::Info),
+            ("WARNING: 3 errors were ignored", Level::Warn),
+            ("{\"msg\":\"ERROR: of old\",\"level\":\"info\"}", Level::Info),
+            ("{\"level\":50,\"msg\":\"x\"}", Level::Error),
+            ("{\"logLevel\":\"Warning\"}", Level::Warn),
+            ("{\"severity\" : \"CRITICAL\"}", Level::Critical),
+            ("{\"Level\":4,\"LevelDisplayName\":\"Information\"}", Level::Info),
+            ("{\"log\":\"{\\\"level\\\":\\\"warn\\\"}\"}", Level::Warn),
+            ("ts=1 msg=\"[ERROR] x\" level=warn", Level::Warn),
+            ("msg=\"it said level=debug\" level=error", Level::Error),
+            ("{\"user\":{\"level\":3,\"severity\":\"debug\"},\"level\":\"warn\"}", Level::Warn),
+            ("ts=1 lvl=dbug msg=x", Level::Debug),
+            ("err: no disk, err no", Level::Error),
+            ("\u{1b}[2m2026-12-21T20:00:00Z\u{1b}[0m \u{1b}[1;31mERROR\u{1b}[0m x", Level::Error),
+            ("INFO archive written with compression level=3", Level::Info),
+            ("[INF] no error was found", Level::Info),
+            ("I0102 10:00:00.123456       1 sync.go:7] retry after error", Level::Info),
+            ("E0102 10:00:00.123456       1 sync.go:7] sync failed", Level::Error),
+            ("[20:00:00 ERR] payment failed", Level::Error),
+            ("[emerg] 1#1: bind() failed", Level::Fatal),
+            ("SEVERE [main] start failed", Level::Error),
+            ("fail: Shop.Cart[0]", Level::Error),
+            ("panic: assignment to entry in nil map", Level::Fatal),
+            ("fatal error: all goroutines are asleep", Level::Fatal),
+            ("<3>no disk", Level::Error),
+            ("Dec 21 20:00:00 web sshd[900]: error: kex failed", Level::Error),
+            ("[2026-12-21 20:00:00] production.ERROR: no disk", Level::Error),
+            ("2026-12-21T20:00:00Z\twarn\tmain.go:7\tno error", Level::Warn),
+            ("2026-12-21 20:00:00 main ERROR no appender", Level::Error),
+            ("2026-12-21 20:00:00 error no disk", Level::Error),
+            ("\"2026-12-21T20:00:00Z\",\"error\",\"payment failed\"", Level::Error),
+            ("2026-12-21 20:00:00 UTC [77] LOG:  no error", Level::Info),
+            ("[21-Dec-2026 20:00:00 UTC] PHP Warning:  x", Level::Warn),
+            ("java.lang.NullPointerException: x", Level::Error),
+            ("Error reading the file", Level::Error),
+            ("Traceback (most recent call last):", Level::Error),
+        ] {
+            assert_eq!(of_line(line.as_bytes()), want, "{line}");
+        }
+    }
+
+    #[test]
+    fn level_word_in_the_message_is_not_a_marker() {
+        for line in [
+            "192.0.2.1 - - \"GET /img/error.png HTTP/1.1\" 200 512",
+            "192.0.2.1 - - \"TRACE / HTTP/1.1\" 405 0",
+            "GET /search?level=error&kind=ERROR",
+            "written with compression level=3",
+            "compression_level=info",
+            "no error was found",
+            "the state changed to ERROR",
+            "20:00:00 no ERROR found",
+            "opened ERROR.log",
+            "no err here",
+            "a notice",
+            "Alert sent to the customer",
+            "thread panicked",
+            "information about errors_total and info2",
+            "IOError in stderror",
+            "{\"error\":null,\"tags\":[\"a\",\"debug\",\"b\"]}",
+            "",
+        ] {
+            assert_eq!(of_line(line.as_bytes()), Level::Unknown, "{line}");
+        }
+    }
+
+    #[test]
+    fn only_the_start_of_a_line_is_scanned() {
+        let mut line = vec![b' '; LEVEL_SCAN_BYTES];
+        line.extend_from_slice(b"ERROR");
+        assert_eq!(of_line(&line), Level::Unknown);
+        assert_eq!(of_line(&line[5..]), Level::Error);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+
+        #[test]
+        fn arbitrary_bytes_never_panic(line in proptest::collection::vec(any::<u8>(), 0..64), key in 0..PATTERNS.len()) {
+            let _ = of_line(&line);
+            let _ = leading_marker(&[&line, PATTERNS[key].as_bytes(), &line].concat());
+        }
+    }
+}

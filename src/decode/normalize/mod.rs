@@ -1,0 +1,204 @@
+//! The normalization stage, shared by all protocols and the file reader.
+//!
+//! A decoder only extracts values into a [`RawRecord`]. This module interprets them:
+//!
+//! | file | determines |
+//! |---|---|
+//! | `document.rs` | which members of a JSON document are the message and the timestamp, and how nested members are named |
+//! | `time.rs` | whether a timestamp is plausible |
+//! | `labels.rs`, `kubernetes.rs` | the service, host and pod, and which other fields become labels |
+//! | `level/` | the log level |
+//! | `names.rs` | new names for fields whose names collide |
+//! | `repair.rs` | how a record that exceeds a limit is repaired |
+//!
+//! [`Normalizer::normalize`] runs wherever a record is extracted, which for `millpond send` is the client. [`finish`] runs on the node for
+//! every record. That includes Loki pushes, whose sender chooses the timestamp and labels itself.
+
+mod document;
+mod kubernetes;
+mod labels;
+mod level;
+mod names;
+mod repair;
+#[cfg(test)]
+mod tests;
+mod time;
+
+pub(crate) use self::document::{Layout, Role, flatten_into, role};
+pub(crate) use self::kubernetes::stable_tag;
+pub use self::labels::SERVICE_LABELS;
+pub(crate) use self::labels::{SERVICE_NAME, service_of_labels};
+pub(crate) use self::level::{
+    DETECTED_LEVEL, Level, SEVERITIES, of_fields as level_of_fields, of_line as level_of_line, split_priority,
+    without_colors_at_start,
+};
+pub use self::repair::{ORIGINAL_TIMESTAMP, Repair, TRUNCATED, fit};
+pub(crate) use self::time::{in_likely_unit, time_of_value};
+use millpond_base::label::label_name;
+use millpond_base::limits::{LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use millpond_base::record::{Record, Text};
+use millpond_base::time::{DateOrder, Moment, Time};
+
+/// A list of names and values.
+pub type Pairs = Vec<(Text, Text)>;
+
+/// A record as extracted by a decoder or the file reader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RawRecord {
+    /// If the timestamp is invalid, the original is kept in the fields or the text.
+    pub time: Time,
+    /// The log line. It may still exceed the line size limit.
+    pub text: Text,
+    /// The labels that the protocol defines.
+    pub labels: Pairs,
+    /// If two fields have the same name, the later one keeps it.
+    pub fields: Pairs,
+    /// The members of a document that is stored whole as the line. They are only used to find labels and the level.
+    pub in_text: Pairs,
+    /// The default service, used unless the record names one. After normalization, the value for `service_name`, or `None` if a label
+    /// provides it.
+    pub service: Option<Text>,
+    /// The log level, if the protocol carries it outside the fields.
+    pub(crate) level: Option<Level>,
+    /// A repair that the decoder has already applied.
+    pub(crate) repair: Option<Repair>,
+}
+
+fn fits_a_label(value: &Text) -> bool {
+    (1..=LABEL_VALUE_BYTES_MAX).contains(&value.len())
+}
+
+/// Returns true if `name` equals `wanted` as queries see it, with every punctuation character replaced by an underscore.
+fn is_named(name: &Text, wanted: &str) -> bool {
+    let same = |(one, other): (&u8, u8)| *one == other || other == b'_' && !one.is_ascii_alphanumeric();
+    name.len() == wanted.len() && name.as_bytes().iter().zip(wanted.bytes()).all(same)
+}
+
+impl RawRecord {
+    /// Creates a plain text record from a message that is not valid in its protocol.
+    pub(crate) fn unreadable(text: Text, why: impl ToString) -> Self {
+        let mut record = Self { text, repair: Some(Repair::Unreadable), ..Self::default() };
+        record.field(repair::UNREADABLE, Some(why.to_string().into()));
+        record
+    }
+
+    /// Marks the timestamp as invalid and keeps the original in a field.
+    pub(crate) fn invalid_time(&mut self, written: Text) {
+        self.time = Time::Invalid;
+        self.fields.push((ORIGINAL_TIMESTAMP, written));
+    }
+
+    /// Adds a field, unless it is absent or empty.
+    #[inline]
+    pub(crate) fn field(&mut self, name: &'static str, value: Option<Text>) {
+        if let Some(value) = value
+            && !value.is_empty()
+        {
+            self.fields.push((Text::from_static(name), value));
+        }
+    }
+
+    /// Adds a label, or a field if the value is too long for a label.
+    #[inline]
+    pub(crate) fn label(&mut self, name: &'static str, value: Option<Text>) {
+        match value {
+            Some(value) if fits_a_label(&value) => self.labels.push((Text::from_static(name), value)),
+            other => self.field(name, other),
+        }
+    }
+
+    /// Returns the value of a field, if it is valid as a label value.
+    pub(crate) fn get(&self, wanted: &str) -> Option<&Text> {
+        let mut members = self.members();
+        members.find(|(name, value)| is_named(name, wanted) && fits_a_label(value)).map(|(_, value)| value)
+    }
+
+    /// Removes and returns the value of a field, if it is valid as a label value.
+    pub(crate) fn take(&mut self, wanted: &str) -> Option<Text> {
+        [&mut self.fields, &mut self.in_text].into_iter().find_map(|fields| {
+            let at = fields.iter().position(|(name, value)| is_named(name, wanted) && fits_a_label(value))?;
+            Some(fields.remove(at).1)
+        })
+    }
+
+    fn members(&self) -> impl Iterator<Item = &(Text, Text)> + Clone {
+        self.fields.iter().chain(&self.in_text)
+    }
+
+    fn has_label(&self, wanted: &str) -> bool {
+        self.labels.iter().any(|(name, _)| name.as_bytes() == wanted.as_bytes())
+    }
+
+    /// Returns the total size of the text, labels and fields.
+    pub(crate) fn bytes(&self) -> usize {
+        let pairs = self.labels.iter().chain(self.members());
+        self.text.len() + pairs.map(|(name, value)| name.len() + value.len()).sum::<usize>()
+    }
+
+    /// Returns the `detected_level` field if the level is already determined. Otherwise [`finish`] derives it from the stored record.
+    pub fn level_field(&self) -> Option<(Text, Text)> {
+        let level = self.level.filter(|_| self.fields.iter().all(|(name, _)| *name != DETECTED_LEVEL))?;
+        Some((DETECTED_LEVEL, level.text()))
+    }
+}
+
+/// Normalization settings for one source of records.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    /// The fields that become labels.
+    pub labels: Vec<String>,
+    /// The default host, for records that do not name one.
+    pub host: Option<Text>,
+    /// The path of the source file, which may identify a Kubernetes pod.
+    pub path: Option<Text>,
+    /// Whether the source is a file read by `millpond send`. If so, the `level` field becomes a label, and day/month order is never
+    /// guessed.
+    pub is_file: bool,
+    /// Whether timestamps are replaced by the time of arrival.
+    pub arrival_time: bool,
+    /// Whether the sender chooses timestamps and labels itself, as on `/api/v1/records`. They are then left unchanged.
+    pub is_explicit: bool,
+}
+
+/// Normalizes the records of one source.
+#[derive(Clone, Debug)]
+pub struct Normalizer {
+    /// The current time and the source's time zone.
+    pub moment: Moment,
+    /// The order of day and month in the source's dates, if it is known.
+    pub date_order: Option<DateOrder>,
+    source: Source,
+    /// The label names of `source.labels`.
+    promoted: Vec<Text>,
+}
+
+impl Normalizer {
+    pub fn new(moment: Moment, source: Source) -> Self {
+        let promoted = source.labels.iter().take(LABELS_MAX).map(|name| Text::from(&*label_name(name))).collect();
+        Self { moment, date_order: None, source, promoted }
+    }
+
+    /// Determines the timestamp, labels and service of a record. Afterwards its time is absent, invalid or [`Time::At`].
+    pub fn normalize(&self, record: &mut RawRecord) {
+        self.decide_time(record);
+        // Find the level first, because `finish` sees only the stored fields and cannot tell which labels used to be fields.
+        let may_lose_fields = !record.in_text.is_empty() || !self.promoted.is_empty() || self.source.is_file;
+        let is_open = record.level.is_none() && may_lose_fields;
+        let stated = is_open.then(|| level::stated(record.members(), record.text.as_bytes())).flatten();
+        self.decide_labels(record);
+        let found_later = || {
+            let labels = record.labels.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+            level::stated(record.fields.iter(), record.text.as_bytes()).or_else(|| level_of_fields(labels))
+        };
+        if stated.is_some() && stated != found_later() {
+            record.level = stated;
+        }
+    }
+}
+
+/// Finalizes a record for storage: adds `detected_level` and makes its field names unique. `of_stream` is the level from the stream's
+/// labels. Returns true if a field was renamed or removed.
+pub(crate) fn finish(record: &mut Record, of_stream: Option<Level>) -> bool {
+    level::add(record, of_stream);
+    names::make_distinct(&mut record.metadata)
+}

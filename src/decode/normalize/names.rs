@@ -1,0 +1,94 @@
+//! Makes the field names of a record unique. Queries replace every character other than ASCII letters and digits with `_`, so `db.name` and
+//! `db_name` collide and only one value would be visible.
+//!
+//! The last field keeps the name, and the others get the suffixes `_2`, `_3` and so on. Exact duplicates of name and value are removed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use millpond_base::label::label_name;
+use millpond_base::limits::LABEL_NAME_BYTES_MAX;
+use millpond_base::record::Text;
+
+use super::Pairs;
+
+/// Bytes reserved for a name's suffix.
+const SUFFIX_BYTES: usize = 8;
+
+fn folded(byte: u8) -> u8 {
+    if byte.is_ascii_alphanumeric() { byte } else { b'_' }
+}
+
+/// A fast collision check without false negatives. It runs for every record, so it compares two names only if their hashes match.
+fn may_collide(fields: &Pairs) -> bool {
+    let mut seen = [0_u64; 4];
+    fields.iter().enumerate().any(|(at, (name, _))| {
+        let name = name.as_bytes();
+        // These names change length when converted to query names, so the hash does not apply.
+        let (Some(first), Some(last), true) = (name.first(), name.last(), name.is_ascii()) else { return true };
+        let hash = name.len() * 37 + usize::from(folded(*first)) * 11 + usize::from(folded(*last));
+        let (word, bit) = (&mut seen[hash / 64 % 4], 1 << (hash % 64));
+        let is_seen = std::mem::replace(word, *word | bit) & bit != 0;
+        let is_same = |(other, _): &(Text, Text)| {
+            other.len() == name.len() && other.as_bytes().iter().zip(name).all(|(a, b)| folded(*a) == folded(*b))
+        };
+        first.is_ascii_digit() || is_seen && fields[..at].iter().any(is_same)
+    })
+}
+
+/// Renames colliding fields. Returns true if a field was renamed or removed.
+pub(super) fn make_distinct(fields: &mut Pairs) -> bool {
+    if fields.len() < 2 || !may_collide(fields) {
+        return false;
+    }
+    let shown = |name: &str| label_name(name).into_owned();
+    let mut taken: BTreeSet<String> = fields.iter().map(|(name, _)| shown(name.as_str())).collect();
+    if taken.len() == fields.len() {
+        return false;
+    }
+    let mut repeated = BTreeSet::new();
+    fields.retain(|field| repeated.insert(field.clone()));
+    let mut next_suffix: BTreeMap<String, usize> = BTreeMap::new();
+    for (name, _) in fields.iter_mut().rev() {
+        let suffix = next_suffix.entry(shown(name.as_str())).and_modify(|suffix| *suffix += 1).or_insert(1);
+        if *suffix == 1 {
+            continue;
+        }
+        let stem = &name.as_str()[..name.as_str().floor_char_boundary(LABEL_NAME_BYTES_MAX - SUFFIX_BYTES)];
+        while !taken.insert(shown(&format!("{stem}_{suffix}"))) {
+            *suffix += 1;
+        }
+        *name = format!("{stem}_{suffix}").into();
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn pairs(fields: &[(&str, &str)]) -> Pairs {
+        fields.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+    }
+
+    #[test]
+    fn the_last_field_keeps_its_name_and_the_others_are_numbered() {
+        let mut fields = pairs(&[("db.name", "a"), ("db_name_2", "b"), ("db_name", "c"), ("x", "1"), ("x", "1")]);
+        assert!(make_distinct(&mut fields));
+        assert_eq!(fields, pairs(&[("db.name_3", "a"), ("db_name_2", "b"), ("db_name", "c"), ("x", "1")]));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn all_field_names_are_unique_in_queries(names in prop::collection::vec("[a2._@яж]{1,3}", 0..8)) {
+            let mut fields: Pairs = names.iter().zip(0..).map(|(name, at): (_, u8)| (name.as_str().into(), at.to_string().into())).collect();
+            make_distinct(&mut fields);
+            let shown: BTreeSet<String> = fields.iter().map(|(name, _)| label_name(name.as_str()).into_owned()).collect();
+            prop_assert_eq!(shown.len(), names.len());
+        }
+    }
+}

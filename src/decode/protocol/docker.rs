@@ -1,0 +1,129 @@
+//! Rejoins the lines that Docker splits into 16 KiB parts. Its `fluentd` and `journald` log drivers mark each part with extra fields.
+//!
+//! A decoder can only join parts within one body, so listeners use [`OpenLines`] to avoid ending a batch in the middle of a line.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+use millpond_base::limits::LINE_BYTES_MAX;
+use millpond_base::record::Text;
+
+use super::gather::Gather;
+use super::{Framing, ProtocolError, forward, journal};
+use crate::normalize::RawRecord;
+
+/// The names of the fields that mark a partial line.
+#[derive(Debug)]
+pub(super) struct Marks {
+    id: &'static str,
+    is_last: &'static str,
+    is_partial: &'static str,
+    ordinal: &'static str,
+}
+
+pub(super) const FLUENT: Marks =
+    Marks { id: "partial_id", is_last: "partial_last", is_partial: "partial_message", ordinal: "partial_ordinal" };
+pub(super) const JOURNAL: Marks = Marks {
+    id: "CONTAINER_PARTIAL_ID",
+    is_last: "CONTAINER_PARTIAL_LAST",
+    is_partial: "CONTAINER_PARTIAL_MESSAGE",
+    ordinal: "CONTAINER_PARTIAL_ORDINAL",
+};
+
+impl Marks {
+    /// Returns the ID of the line that a record is part of, and whether it is the last part.
+    fn part(&self, record: &RawRecord) -> Option<(Text, bool)> {
+        let get = |wanted: &str| record.fields.iter().find(|(name, _)| name.as_bytes() == wanted.as_bytes());
+        Some((get(self.id)?.1.clone(), get(self.is_last)?.1.as_bytes() == b"true"))
+    }
+
+    fn remove(&self, record: &mut RawRecord) {
+        let is_mark = |name: &str| [self.id, self.is_last, self.is_partial, self.ordinal].contains(&name);
+        record.fields.retain(|(name, _)| !is_mark(name.as_str()));
+    }
+}
+
+/// Forwards the records of one body, joining split lines.
+#[derive(Debug)]
+pub(super) struct Joiner {
+    marks: &'static Marks,
+    /// The first part and accumulated text of each unfinished line.
+    open: BTreeMap<Text, (RawRecord, String)>,
+}
+
+impl Joiner {
+    pub(super) fn new(marks: &'static Marks) -> Self {
+        Self { marks, open: BTreeMap::new() }
+    }
+
+    pub(super) fn take(&mut self, record: RawRecord, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        let Some((id, is_last)) = self.marks.part(&record) else { return gather.take(Ok(record)).map(drop) };
+        // A line that is too long for one record becomes several, which keep their marker fields.
+        if self.open.get(&id).is_some_and(|(_, text)| text.len() + record.text.len() > LINE_BYTES_MAX) {
+            self.end(&id, false, gather)?;
+        }
+        let part = record.text.clone();
+        self.open.entry(id.clone()).or_insert((record, String::new())).1.push_str(part.as_str());
+        if is_last { self.end(&id, true, gather) } else { Ok(()) }
+    }
+
+    fn end(&mut self, id: &Text, has_last: bool, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        let Some((mut record, text)) = self.open.remove(id) else { return Ok(()) };
+        if has_last && record.get(self.marks.ordinal).is_none_or(|ordinal| ordinal.as_bytes() == b"1") {
+            self.marks.remove(&mut record);
+        }
+        gather.take(Ok(RawRecord { text: text.into(), ..record })).map(drop)
+    }
+
+    /// Emits the lines whose last part is not in this body.
+    pub(super) fn finish(mut self, gather: &mut Gather<'_>) -> Result<(), ProtocolError> {
+        while let Some(id) = self.open.keys().next().cloned() {
+            self.end(&id, false, gather)?;
+        }
+        Ok(())
+    }
+}
+
+/// Tracks the split lines on a connection whose last part has not arrived.
+#[derive(Debug, Default)]
+pub struct OpenLines {
+    ids: BTreeSet<Text>,
+    /// The number of other messages since the last part.
+    others: usize,
+}
+
+impl OpenLines {
+    /// Updates the state from the next complete message.
+    pub fn observe(&mut self, framing: Framing, message: &[u8]) {
+        /// Every part but the last is longer than this.
+        const PART_BYTES_MIN: usize = 16 << 10;
+        /// Give up after this many other messages, because a container that exits mid-line never sends the last part.
+        const OTHERS_MAX: usize = 100;
+        static IDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [FLUENT.id, JOURNAL.id].map(Finder::new));
+        if self.ids.is_empty() && message.len() < PART_BYTES_MIN {
+            return;
+        }
+        let part = match framing {
+            Framing::Forward if IDS[0].find(message).is_some() => {
+                forward::single_record(message).and_then(|record| FLUENT.part(&record))
+            }
+            Framing::Journal if IDS[1].find(message).is_some() => {
+                journal::single_record(message).and_then(|record| JOURNAL.part(&record))
+            }
+            Framing::Forward | Framing::Journal | Framing::Syslog | Framing::Gelf | Framing::JsonLines => None,
+        };
+        self.others = if part.is_some() { 0 } else { self.others + 1 };
+        match part {
+            Some((id, true)) => drop(self.ids.remove(&id)),
+            Some((id, false)) => drop(self.ids.insert(id.as_str().into())),
+            None if self.others > OTHERS_MAX => self.ids.clear(),
+            None => {}
+        }
+    }
+
+    /// Returns true if no line is unfinished.
+    pub fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
+}

@@ -1,0 +1,172 @@
+//! Elasticsearch bulk requests and single documents.
+//!
+//! ```text
+//!   {"create": {"_index": "logs", "_id": "7"}}          an action, then its document on the next line
+//!   {"@timestamp": "2026-12-21T20:00:00Z", "message": "text", "log": {"level": "warn"}}
+//! ```
+//!
+//! The index becomes a label, and is the default service name. For `create`, the ID is the deduplication key. For `index`, the key is the
+//! ID plus the document: records are never overwritten, so a new version of a document becomes an additional record.
+
+use bytes::Bytes;
+use millpond_base::label::Labels;
+use millpond_base::limits::{BULK_ITEMS_MAX, BULK_NAME_BYTES_MAX};
+use millpond_base::record::Text;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::gather::Gather;
+use super::{ProtocolError, RefusalReason, document};
+use crate::json::Document;
+use crate::normalize::RawRecord;
+
+/// The action of a bulk item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Stores a document unless its ID already exists.
+    Create,
+    /// Stores a document.
+    Index,
+    /// Updates a document. Accepted only as an upsert.
+    Update,
+    /// Deletes a document. Always rejected.
+    Delete,
+}
+
+impl Action {
+    /// Returns the name used in requests and responses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Index => "index",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        }
+    }
+
+    fn of(name: &Text) -> Option<Self> {
+        [Self::Create, Self::Index, Self::Update, Self::Delete]
+            .into_iter()
+            .find(|action| action.name() == name.as_str())
+    }
+}
+
+/// The outcome of a bulk item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// Valid. It is stored if the request as a whole succeeds.
+    Accepted,
+    /// An earlier item had the same key.
+    Known,
+    /// Rejected.
+    Refused(RefusalReason),
+}
+
+/// One item of a request. Its strings are copied, so it does not keep the body alive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    pub action: Action,
+    /// The index name, or empty if there is none.
+    pub index: Text,
+    /// The ID supplied by the client.
+    pub id: Option<Text>,
+    pub fate: Fate,
+    /// The item's stream, if it was accepted and has no key of its own.
+    pub stream: Option<Labels>,
+}
+
+impl Item {
+    fn new(action: Action, index: Option<Text>, id: Option<Text>) -> Result<Self, &'static str> {
+        if index.iter().chain(&id).any(|name| name.len() > BULK_NAME_BYTES_MAX) {
+            return Err("`_index` or `_id` is too long");
+        }
+        let own = |text: Text| Text::from(text.as_str());
+        let id = id.filter(|id| !id.is_empty()).map(own);
+        Ok(Self { action, index: index.map(own).unwrap_or_default(), id, fate: Fate::Accepted, stream: None })
+    }
+
+    fn read(line: &Bytes, gather: &Gather<'_>) -> Result<Self, &'static str> {
+        let members = Document::read(line).unwrap_or_default().0;
+        let named = members.iter().find_map(|(name, value)| Some((Action::of(name)?, value.members()?)));
+        let (action, mut about) = named.ok_or("expected an action such as {\"create\":{}}")?;
+        Self::new(action, about.take_text("_index").or_else(|| gather.preset.get("index")), about.take_text("_id"))
+    }
+
+    fn found(&self, source: &Bytes, gather: &Gather<'_>) -> Result<RawRecord, RefusalReason> {
+        let document = match self.action {
+            Action::Create | Action::Index => document::read(source)?,
+            Action::Update => upserted(document::read(source)?).ok_or(RefusalReason::AppendOnly)?,
+            Action::Delete => return Err(RefusalReason::AppendOnly),
+        };
+        let mut found = RawRecord::of_document(document, None, gather.moment());
+        // For backward compatibility, this route makes the host a label even if it is a pod name.
+        let host = found.get("host.name").cloned();
+        found.label("host", host);
+        found.label("index", Some(self.index.clone()));
+        found.field("_id", self.id.clone());
+        found.service = Some(undated(&self.index));
+        Ok(found)
+    }
+
+    fn take(mut self, source: &Bytes, gather: &mut Gather<'_>) -> Result<Self, ProtocolError> {
+        let found = self.found(source, gather);
+        let taken = match &self.id {
+            None => gather.take(found)?.map(|labels| Some(labels.clone())),
+            Some(id) => {
+                let version = if self.action == Action::Create { 0 } else { xxh3_128(source) };
+                let key = format!("{}\n{}\n{}\n{version:x}", self.index.len(), self.index.as_str(), id.as_str());
+                gather.take_keyed(found, key)?.map(|()| None)
+            }
+        };
+        (self.fate, self.stream) = match taken {
+            Ok(stream) => (Fate::Accepted, stream),
+            Err(reason) => (Fate::Refused(reason), None),
+        };
+        Ok(self)
+    }
+}
+
+fn upserted(mut update: Document) -> Option<Document> {
+    update.take_text("doc_as_upsert").filter(|flag| flag.as_bytes() == b"true")?;
+    update.take("doc")?.members()
+}
+
+/// Strips a date suffix, turning `logs-2026.12.21` into `logs`, so that the service name stays the same from day to day.
+fn undated(index: &Text) -> Text {
+    let name = index.as_str();
+    let dated = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || ".-_".contains(letter)).len();
+    let end = name[dated..].find(['-', '_']).map(|at| dated + at).filter(|end| *end > 0 && name.len() - end > 5);
+    end.map_or_else(|| index.clone(), |end| Text::within(index.buffer(), &name[..end]))
+}
+
+pub(super) fn bulk(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
+    let mut start = if body.starts_with("\u{feff}".as_bytes()) { 3 } else { 0 };
+    let ends = memchr::memchr_iter(b'\n', body).chain([body.len()]);
+    let lines = ends.map(|end| body[std::mem::replace(&mut start, end + 1)..end].trim_ascii());
+    let mut lines = (1..).zip(lines).filter(|(_, line)| !line.is_empty());
+    let (mut items, mut last) = (Vec::<Item>::new(), &[][..]);
+    while let Some((number, line)) = lines.next() {
+        let wrong = |why: &str| ProtocolError::Json { what: format!("line {number}: {why}") };
+        // Most action lines equal the previous one.
+        let known = items.last().filter(|_| std::mem::replace(&mut last, line) == line).cloned();
+        let item = known.map_or_else(|| Item::read(&body.slice_ref(line), gather), Ok).map_err(wrong)?;
+        let source = match item.action {
+            Action::Delete => Bytes::new(),
+            Action::Create | Action::Index | Action::Update => {
+                body.slice_ref(lines.next().ok_or_else(|| wrong("no document follows the action"))?.1)
+            }
+        };
+        if items.len() == BULK_ITEMS_MAX {
+            return Err(ProtocolError::TooLarge { what: "items", bound: BULK_ITEMS_MAX });
+        }
+        items.push(item.take(&source, gather)?);
+    }
+    Ok(items)
+}
+
+/// Decodes a single-document request. The preset supplies `action`, `index` and `id`.
+pub(super) fn single(body: &Bytes, gather: &mut Gather<'_>) -> Result<Vec<Item>, ProtocolError> {
+    let preset = gather.preset;
+    let action = preset.get("action").as_ref().and_then(Action::of).unwrap_or(Action::Index);
+    let item = Item::new(action, preset.get("index"), preset.get("id"));
+    Ok(vec![item.map_err(|why| ProtocolError::Json { what: why.to_owned() })?.take(body, gather)?])
+}

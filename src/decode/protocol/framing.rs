@@ -1,0 +1,151 @@
+//! Finds message boundaries in a byte stream. A framer is called repeatedly on a growing buffer and resumes where it stopped.
+//!
+//! This lets a listener pass complete messages to a decoder in batches, buffering at most one batch and the current message.
+
+use millpond_base::limits::{LINE_BYTES_MAX, REQUEST_BYTES_MAX};
+
+use super::{BodyKind, ProtocolError, journal, msgpack, syslog};
+
+/// The framing of a stream-based protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Framing {
+    /// A length prefix, a terminating zero byte, or a line break before the next message.
+    Syslog,
+    /// Terminated by a zero byte or a line break.
+    Gelf,
+    /// Terminated by a line break or a zero byte.
+    JsonLines,
+    /// Consecutive MessagePack values.
+    Forward,
+    /// Terminated by an empty line.
+    Journal,
+}
+
+impl Framing {
+    /// Returns the body format of a batch of complete messages.
+    pub fn kind(self) -> BodyKind {
+        match self {
+            Self::Syslog => BodyKind::Syslog,
+            Self::Gelf => BodyKind::Gelf,
+            Self::JsonLines => BodyKind::JsonLines,
+            Self::Forward => BodyKind::Forward,
+            Self::Journal => BodyKind::Journal,
+        }
+    }
+}
+
+/// Finds the end of each message in turn.
+#[derive(Clone, Debug)]
+pub struct Framer {
+    framing: Framing,
+    /// The number of bytes of the current message scanned so far.
+    seen: usize,
+    /// The start of the incomplete journal field or syslog line.
+    field: usize,
+    /// The number of MessagePack values still expected.
+    open: u64,
+}
+
+impl Framer {
+    pub fn new(framing: Framing) -> Self {
+        Self { framing, seen: 0, field: 0, open: 1 }
+    }
+
+    /// Returns the length of the message at the start of `bytes`, or `None` if it is incomplete.
+    ///
+    /// # Errors
+    /// If the framing is invalid and the stream cannot be resynchronized.
+    pub fn next(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        let length = match self.framing {
+            Framing::Syslog => match syslog::counted(bytes) {
+                Some(message) => Some(message.end).filter(|end| *end <= bytes.len()),
+                None => self.lines(bytes),
+            },
+            Framing::Gelf => self.gelf(bytes),
+            Framing::JsonLines => self.find(bytes, b'\n', 0).map(|end| end + 1),
+            Framing::Forward => self.value(bytes)?,
+            Framing::Journal => self.entry(bytes)?,
+        };
+        let length = match (length.unwrap_or(bytes.len()) > REQUEST_BYTES_MAX, self.framing) {
+            (false, _) => length,
+            // Treat the rest as another message. Failing here would lose everything that follows.
+            (true, Framing::Syslog | Framing::Gelf | Framing::JsonLines) => Some(REQUEST_BYTES_MAX),
+            (true, Framing::Forward | Framing::Journal) => {
+                return Err(ProtocolError::TooLarge { what: "bytes in a message", bound: REQUEST_BYTES_MAX });
+            }
+        };
+        if length.is_some() {
+            *self = Self::new(self.framing);
+        }
+        Ok(length)
+    }
+
+    /// Returns the length of the pending syslog message, assuming that no continuation line follows. Only a pause in the stream can confirm
+    /// that.
+    pub fn if_not_continued(&self) -> Option<usize> {
+        (self.framing == Framing::Syslog && self.field > 0).then_some(self.field)
+    }
+
+    /// Finds the end of a syslog message and its continuation lines. A line that would make it too long starts a new record.
+    fn lines(&mut self, bytes: &[u8]) -> Option<usize> {
+        loop {
+            let is_continued = self.field > 0;
+            if is_continued && syslog::starts_message(&bytes[self.field..]) {
+                return Some(self.field);
+            }
+            let end = self.find(bytes, b'\n', 0);
+            if is_continued && self.seen > LINE_BYTES_MAX {
+                return Some(self.field);
+            }
+            let end = end?;
+            if bytes[end] == 0 || syslog::after_priority(bytes).is_none() {
+                return Some(end + 1);
+            }
+            (self.field, self.seen) = (end + 1, end + 1);
+        }
+    }
+
+    /// A line break ends a GELF message, unless it is inside a multi-line object.
+    fn gelf(&mut self, bytes: &[u8]) -> Option<usize> {
+        loop {
+            let end = self.find(bytes, b'\n', 0)?;
+            let line = bytes[self.field..end].trim_ascii_end();
+            let has_ended = match self.field {
+                0 => line.ends_with(b"}") || !line.trim_ascii_start().starts_with(b"{"),
+                // Only the outermost closing brace is unindented.
+                _ => line == b"}",
+            };
+            // A new message may start after a truncated one.
+            if bytes[end] == 0 || has_ended || *bytes.get(end + 1)? == b'{' {
+                return Some(end + 1);
+            }
+            (self.field, self.seen) = (end + 1, end + 1);
+        }
+    }
+
+    fn find(&mut self, bytes: &[u8], one: u8, other: u8) -> Option<usize> {
+        let found = memchr::memchr2(one, other, &bytes[self.seen..]).map(|at| self.seen + at);
+        self.seen = found.unwrap_or(bytes.len());
+        found
+    }
+
+    fn value(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        if !matches!(bytes.first(), None | Some(0x90..=0x9f | 0xdc | 0xdd | 0xc0)) {
+            let what = "expected a MessagePack array; JSON is not supported".to_owned();
+            return Err(ProtocolError::Damaged { encoding: "Fluent forward", what });
+        }
+        Ok(msgpack::skip(bytes, &mut self.seen, &mut self.open).map(|()| self.seen))
+    }
+
+    fn entry(&mut self, bytes: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        while let Some(end) = self.find(bytes, b'\n', b'\n') {
+            if end == self.field {
+                return Ok(Some(end + 1));
+            }
+            let Some(field) = journal::field(&bytes[self.field..], end - self.field)? else { break };
+            self.field += field.value.end + 1;
+            self.seen = self.field;
+        }
+        Ok(None)
+    }
+}

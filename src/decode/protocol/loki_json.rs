@@ -1,0 +1,439 @@
+//! A streaming decoder for Loki pushes in JSON. It builds no value tree, and does not copy lines without escapes.
+//!
+//! ```text
+//!   {"streams": [{"stream": {"name": "value", ..}, "values": [["<ns>", "line"], ["<ns>", "line", {"name": "value"}], ..]}]}
+//!   {"streams": [{"labels": "{name=\"value\"}", "entries": [{"ts": "<RFC 3339>", "line": "line"}, ..]}]}
+//! ```
+//!
+//! The second form is the legacy API. Unknown fields are skipped, but a body that has no records because of misnamed fields is rejected.
+//! Nanoseconds must be a string, because many languages lose precision with such large numbers. Other values are converted to text where
+//! text is expected, and invalid Unicode becomes U+FFFD. Go clients write `null` for an empty list, so `null` in place of a list, stream or
+//! entry is skipped.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use bytes::Bytes;
+use millpond_base::label::Labels;
+use millpond_base::limits::METADATA_FIELDS_MAX;
+use millpond_base::record::{Record, Text};
+use millpond_base::time::parse_rfc3339;
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+
+use super::judge::{self, Judge, Metadata, Stamp};
+use super::label_text::parse_labels;
+use super::{Acceptance, BodyPosition, Intake, ProtocolError, RefusalReason};
+use crate::json::sanitized;
+use crate::json::{AnyText, Skip, TextIn};
+
+pub(super) fn decode(body: &Bytes, acceptance: &Acceptance, lenient: bool) -> Result<Intake, ProtocolError> {
+    match read(body, Judge::new(acceptance, lenient)) {
+        Err(error @ ProtocolError::Json { .. }) => match sanitized(body) {
+            Some(sanitized) => read(&sanitized, Judge::new(acceptance, lenient)),
+            None => Err(error),
+        },
+        read => read,
+    }
+}
+
+fn read(body: &Bytes, judge: Judge<'_>) -> Result<Intake, ProtocolError> {
+    let mut reading = Reading { judge, body, stopped: None };
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let read = Push(&mut reading).deserialize(&mut deserializer).and_then(|()| deserializer.end());
+    match (reading.stopped, read) {
+        (Some(stopped), _) => Err(stopped),
+        (None, Err(error)) => Err(ProtocolError::Json { what: error.to_string() }),
+        (None, Ok(())) => Ok(reading.judge.finish()),
+    }
+}
+
+struct Reading<'a> {
+    judge: Judge<'a>,
+    body: &'a Bytes,
+    /// The error that stopped decoding, if it was not a JSON error.
+    stopped: Option<ProtocolError>,
+}
+
+impl Reading<'_> {
+    /// Saves a [`ProtocolError`] and converts it to a serde error, which cannot carry it.
+    fn stop<T, E: Error>(&mut self, result: Result<T, ProtocolError>) -> Result<T, E> {
+        result.map_err(|error| {
+            let message = E::custom(&error);
+            self.stopped = Some(error);
+            message
+        })
+    }
+
+    /// Returns a seed that reads any value as text, at this nesting depth.
+    fn text(&self, depth: usize) -> AnyText<'_> {
+        AnyText { body: self.body, depth }
+    }
+}
+
+/// Implements `DeserializeSeed` for a visitor by calling the given `Deserializer` method.
+macro_rules! seed {
+    ($name:ident, $value:ty, $method:ident) => {
+        impl<'de> DeserializeSeed<'de> for $name<'_, '_> {
+            type Value = $value;
+
+            fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<$value, D::Error> {
+                deserializer.$method(self)
+            }
+        }
+    };
+}
+
+/// Wraps a seed to yield `None` for `null`.
+struct Nullable<S>(S);
+
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Nullable<S> {
+    type Value = Option<S::Value>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_option(self)
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for Nullable<S> {
+    type Value = Option<S::Value>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value or null")
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        self.0.deserialize(deserializer).map(Some)
+    }
+}
+
+/// Visits the top-level object.
+struct Push<'r, 'a>(&'r mut Reading<'a>);
+
+seed!(Push, (), deserialize_map);
+
+impl<'de> Visitor<'de> for Push<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with \"streams\"")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let mut has_streams = false;
+        while let Some(name) = fields.next_key::<Name<'_>>()? {
+            if name.0 == "streams" {
+                has_streams = true;
+                fields.next_value_seed(Nullable(Streams(self.0)))?;
+            } else {
+                fields.next_value_seed(Skip { depth: 1 })?;
+            }
+        }
+        if has_streams { Ok(()) } else { Err(Error::missing_field("streams")) }
+    }
+}
+
+#[derive(Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
+struct Streams<'r, 'a>(&'r mut Reading<'a>);
+
+seed!(Streams, (), deserialize_seq);
+
+impl<'de> Visitor<'de> for Streams<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of streams")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut streams: A) -> Result<(), A::Error> {
+        while let Some(stream) = streams.next_element_seed(Nullable(Stream(&mut *self.0)))? {
+            if stream.is_none() {
+                // A null stream still gets a number, so that errors refer to later streams by their position in the body.
+                let numbered = self.0.judge.stream();
+                self.0.stop::<_, A::Error>(numbered)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Stream<'r, 'a>(&'r mut Reading<'a>);
+
+seed!(Stream, (), deserialize_map);
+
+impl<'de> Visitor<'de> for Stream<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a stream: an object with \"stream\" and \"values\"")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let reading = self.0;
+        let numbered = reading.judge.stream();
+        let stream = reading.stop(numbered)?;
+        let (mut labels, mut has_values) = (judge::labels::<&str, &str>(&[]).map_err(|reason| (reason, None)), false);
+        let mut records = Records { stream, read: 0, accepted: Vec::new() };
+        while let Some(name) = fields.next_key::<Name<'_>>()? {
+            match &*name.0 {
+                "stream" => {
+                    let pairs = fields.next_value_seed(Fields { body: reading.body, depth: 3 })?;
+                    labels = judge::labels(&pairs).map_err(|reason| (reason, None));
+                }
+                "labels" => {
+                    if let Some(Name(text)) = fields.next_value()? {
+                        labels = labels_of_text(&text);
+                    }
+                }
+                name @ ("values" | "entries") => {
+                    has_values = true;
+                    let tuples = name == "values";
+                    fields.next_value_seed(Nullable(List { reading, records: &mut records, tuples }))?;
+                }
+                _ => fields.next_value_seed(Skip { depth: 3 })?,
+            }
+        }
+        if !has_values {
+            return Err(Error::missing_field("values"));
+        }
+        reading.judge.close(stream, labels, records.accepted);
+        Ok(())
+    }
+}
+
+fn labels_of_text(text: &str) -> Result<Labels, (RefusalReason, Option<usize>)> {
+    let pairs = parse_labels(text).map_err(|error| (RefusalReason::InvalidLabels, Some(error.at + 1)))?;
+    judge::labels(&pairs).map_err(|reason| (reason, None))
+}
+
+/// The records of the current stream.
+struct Records {
+    stream: usize,
+    read: usize,
+    accepted: Vec<Record>,
+}
+
+/// Visits the `values` or `entries` array.
+struct List<'r, 'a, 's> {
+    reading: &'r mut Reading<'a>,
+    records: &'s mut Records,
+    tuples: bool,
+}
+
+impl<'de> DeserializeSeed<'de> for List<'_, '_, '_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for List<'_, '_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of entries")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        let Self { reading, records, tuples } = self;
+        loop {
+            let found = if tuples {
+                entries.next_element_seed(Nullable(Tuple(&mut *reading)))?
+            } else {
+                entries.next_element_seed(Nullable(Entry(&mut *reading)))?
+            };
+            let Some(entry) = found else { return Ok(()) };
+            records.read += 1;
+            let Some((stamp, line, metadata)) = entry else { continue };
+            let at = BodyPosition::Entry { stream: records.stream, entry: records.read };
+            let judged = reading.judge.record(at, stamp, line, metadata);
+            records.accepted.extend(reading.stop(judged)?);
+        }
+    }
+}
+
+type RawRecord = (Stamp, Text, Metadata);
+
+/// Visits `["<ns>", "line"]`, with an optional metadata object as the third item.
+struct Tuple<'r, 'a>(&'r mut Reading<'a>);
+
+seed!(Tuple, RawRecord, deserialize_seq);
+
+impl<'de> Visitor<'de> for Tuple<'_, '_> {
+    type Value = RawRecord;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an entry: [\"<nanoseconds>\", \"line\"] or [\"<nanoseconds>\", \"line\", {metadata}]")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<RawRecord, A::Error> {
+        let nanos = items.next_element_seed(Nanos)?.ok_or_else(|| Error::invalid_length(0, &self))?;
+        let line = items.next_element_seed(self.0.text(5))?;
+        let line = line.ok_or_else(|| Error::invalid_length(1, &self))?.map_or_else(Text::default, |line| line.text);
+        let metadata = items.next_element_seed(Fields { body: self.0.body, depth: 5 })?.unwrap_or_default();
+        if items.next_element_seed(Skip { depth: 6 })?.is_some() {
+            return Err(Error::invalid_length(4, &self));
+        }
+        Ok((nanos, line, metadata_of(metadata)))
+    }
+}
+
+/// Visits a string of integer nanoseconds. Any other scalar rejects only its own record.
+struct Nanos;
+
+impl<'de> DeserializeSeed<'de> for Nanos {
+    type Value = Stamp;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Stamp, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl Visitor<'_> for Nanos {
+    type Value = Stamp;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the timestamp, nanoseconds in a string")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Stamp, E> {
+        Ok(text.parse().map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::Nanos))
+    }
+
+    fn visit_i64<E: Error>(self, _: i64) -> Result<Stamp, E> {
+        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    }
+
+    fn visit_u64<E: Error>(self, _: u64) -> Result<Stamp, E> {
+        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<Stamp, E> {
+        Ok(Stamp::Bad(RefusalReason::InvalidTimestamp))
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Stamp, E> {
+        Ok(Stamp::Bad(RefusalReason::MissingTimestamp))
+    }
+}
+
+fn metadata_of(fields: Vec<(Text, Text)>) -> Metadata {
+    let mut metadata = Metadata::default();
+    fields.into_iter().for_each(|(name, value)| metadata.push(name, value));
+    metadata
+}
+
+/// Visits an object of labels or metadata, preserving order. Null values are omitted.
+struct Fields<'a> {
+    body: &'a Bytes,
+    depth: usize,
+}
+
+impl<'de> DeserializeSeed<'de> for Fields<'_> {
+    type Value = Vec<(Text, Text)>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Fields<'_> {
+    type Value = Vec<(Text, Text)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object of names and values")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Self::Value, A::Error> {
+        let mut found = Vec::new();
+        let (name_in, any) =
+            (TextIn { body: self.body, expected: "a name" }, AnyText { body: self.body, depth: self.depth });
+        while let Some(name) = fields.next_key_seed(name_in)? {
+            // One field over the limit is enough for validation to reject them.
+            if let Some(value) = fields.next_value_seed(any)?.filter(|_| found.len() <= METADATA_FIELDS_MAX) {
+                found.push((name, value.text));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Visits `{"ts": "<RFC 3339>", "line": "line"}`.
+struct Entry<'r, 'a>(&'r mut Reading<'a>);
+
+seed!(Entry, RawRecord, deserialize_map);
+
+impl<'de> Visitor<'de> for Entry<'_, '_> {
+    type Value = RawRecord;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an entry: {\"ts\": \"<RFC 3339>\", \"line\": \"line\"}")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<RawRecord, A::Error> {
+        let mut stamp = Stamp::Bad(RefusalReason::MissingTimestamp);
+        let mut line = Text::default();
+        let mut metadata = Metadata::default();
+        while let Some(name) = fields.next_key::<Name<'_>>()? {
+            match &*name.0 {
+                "ts" | "timestamp" => {
+                    if let Some(Name(text)) = fields.next_value()? {
+                        stamp = parse_rfc3339(&text).map_or(Stamp::Bad(RefusalReason::InvalidTimestamp), Stamp::At);
+                    }
+                }
+                "line" => line = fields.next_value_seed(self.0.text(5))?.map_or_else(Text::default, |line| line.text),
+                "structuredMetadata" => {
+                    metadata = metadata_of(fields.next_value_seed(Fields { body: self.0.body, depth: 5 })?);
+                }
+                _ => fields.next_value_seed(Skip { depth: 5 })?,
+            }
+        }
+        Ok((stamp, line, metadata))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded(body: &'static str) -> Intake {
+        decode(&body.into(), &Acceptance { now: 0, latest: 0, oldest: None }, false).unwrap()
+    }
+
+    #[test]
+    fn null_in_place_of_a_list_a_stream_or_an_entry_is_skipped() {
+        for (body, accepted) in [
+            (r#"{"streams":null}"#, 0),
+            (r#"{"streams":[null,{"stream":null,"values":[["1","x",null]]},null]}"#, 1),
+            (r#"{"streams":[{"stream":{"a":"idle"},"values":null},{"stream":{"a":"b"},"values":[["1","x"]]}]}"#, 1),
+            (r#"{"streams":[{"stream":{"a":"b"},"values":[null,["1","x"],null,["2","y"],null]}]}"#, 2),
+            (r#"{"streams":[{"labels":"{a=\"b\"}","entries":null}]}"#, 0),
+            (
+                r#"{"streams":[{"labels":null,"entries":[null,{"ts":"1970-01-01T00:00:01Z","structuredMetadata":null}]}]}"#,
+                1,
+            ),
+        ] {
+            let intake = decoded(body);
+            assert_eq!((intake.accepted, intake.refusals.total()), (accepted, 0), "{body}");
+        }
+    }
+
+    #[test]
+    fn null_timestamp_rejects_its_record_and_reports_its_position() {
+        let intake = decoded(r#"{"streams":[null,{"labels":"{a=\"b\"}","entries":[null,{"ts":null,"line":"x"}]}]}"#);
+        let refusal = &intake.refusals.named[0];
+        assert_eq!(refusal.at, BodyPosition::Entry { stream: 2, entry: 2 });
+        assert_eq!(refusal.reason, RefusalReason::MissingTimestamp);
+    }
+}

@@ -1,0 +1,518 @@
+//! Decodes ingest requests into records. `inflate` decompresses a body, and `decode` parses it and validates each record against `limits`.
+//!
+//! An unreadable body is a [`ProtocolError`]. In a Loki push or on the native route, a record that exceeds a limit is rejected with a
+//! [`Refusal`], and the other records are accepted. Senders of other protocols cannot handle rejections, so their records get a [`Repair`].
+//! Routing records and encoding responses are handled elsewhere.
+
+mod chunk;
+mod datadog;
+mod docker;
+mod document;
+mod elasticsearch;
+pub mod forward;
+mod framing;
+mod gather;
+mod gelf;
+mod inflate;
+mod journal;
+mod json_lines;
+mod judge;
+mod label_text;
+mod loki_json;
+mod loki_protobuf;
+mod msgpack;
+mod otlp;
+mod preset;
+mod records;
+mod splunk;
+mod streams;
+pub mod syslog;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+
+pub use self::chunk::{Chunk, Outline};
+pub use self::docker::OpenLines;
+pub use self::elasticsearch::{Action, Fate, Item};
+pub use self::framing::{Framer, Framing};
+use self::gather::Gather;
+pub use self::gelf::GelfDatagrams;
+pub use self::inflate::{Encoding, Room, inflate};
+use self::judge::Judge;
+pub use self::label_text::{LabelTextError, parse_labels};
+pub use self::preset::{Preset, TimeSettings};
+use crate::normalize::Repair;
+use crate::reader::Manner;
+use millpond_base::class::Class;
+use millpond_base::limits::{
+    LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX, LINE_BYTES_MAX, METADATA_BYTES_MAX, METADATA_FIELDS_MAX,
+    REFUSALS_NAMED_MAX, TIMESTAMP_AHEAD_MAX,
+};
+use millpond_base::record::StreamRecords;
+
+/// The response header with a comma-separated list of the shards that a push wrote to.
+pub const SHARDS_HEADER: &str = "x-millpond-shards";
+
+/// The request header that makes the Loki push endpoint repair records, as other protocols do. See [`Preset::lenient`].
+pub const LENIENT_HEADER: &str = "x-millpond-lenient";
+
+/// Increment this whenever a body decodes to different records than in the previous release. A shard deduplicates parts by key and part
+/// number only, so it would skip a retry across an upgrade even though the parts differ. With the version in the key, the retry is stored.
+pub const DECODING_VERSION: u64 = 2;
+
+/// The protocol and format of a request body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BodyKind {
+    /// A snappy-compressed Loki `PushRequest` in protobuf.
+    LokiProtobuf,
+    /// A Loki push in JSON.
+    LokiJson,
+    /// JSON objects in the native format.
+    Json,
+    /// JSON objects or text lines, detected from the first record.
+    Records,
+    /// OpenTelemetry logs in protobuf.
+    OtlpProtobuf,
+    /// OpenTelemetry logs in a gRPC message.
+    OtlpGrpc,
+    /// OpenTelemetry logs in JSON.
+    OtlpJson,
+    /// An Elasticsearch bulk request.
+    Bulk,
+    /// A single Elasticsearch document.
+    Document,
+    /// Splunk HTTP Event Collector (HEC) events.
+    Splunk,
+    /// Raw text for the Splunk HEC.
+    SplunkRaw,
+    /// Datadog logs.
+    Datadog,
+    /// GELF messages.
+    Gelf,
+    /// The journald export format.
+    Journal,
+    /// Syslog messages.
+    Syslog,
+    /// Fluent forward messages.
+    Forward,
+    /// Newline-delimited JSON objects from a TCP listener.
+    JsonLines,
+}
+
+impl BodyKind {
+    /// Selects the format of an OTLP/HTTP request by its `Content-Type`, which must be JSON or protobuf.
+    pub fn of_otlp(content_type: Option<&str>) -> Result<Self, ProtocolError> {
+        match media_type(content_type)?.to_ascii_lowercase().as_str() {
+            "application/json" => Ok(Self::OtlpJson),
+            "application/x-protobuf" | "application/protobuf" => Ok(Self::OtlpProtobuf),
+            other => Err(ProtocolError::UnknownContentType { name: other.chars().take(64).collect() }),
+        }
+    }
+
+    /// Selects the format of a Loki push by its `Content-Type`. Every well-formed type other than JSON means protobuf.
+    pub fn of_push(content_type: Option<&str>) -> Result<Self, ProtocolError> {
+        let media = media_type(content_type)?;
+        if media.eq_ignore_ascii_case("application/json") { Ok(Self::LokiJson) } else { Ok(Self::LokiProtobuf) }
+    }
+
+    /// Selects the format for the native endpoint: JSON for the JSON media types, and content detection for generic or missing ones.
+    pub fn of_records(content_type: Option<&str>) -> Result<Self, ProtocolError> {
+        const JSON: [&str; 5] = [
+            "application/x-ndjson",
+            "application/ndjson",
+            "application/jsonl",
+            "application/x-jsonlines",
+            "application/json",
+        ];
+        const ANY: [&str; 3] = [
+            "application/octet-stream",
+            "application/x-www-form-urlencoded", // the default of curl --data-binary
+            "text/plain",
+        ];
+        if content_type.is_none() {
+            return Ok(Self::Records);
+        }
+        let media = media_type(content_type)?;
+        let is_one = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name));
+        if is_one(&JSON) {
+            return Ok(Self::Json);
+        }
+        if is_one(&ANY) {
+            return Ok(Self::Records);
+        }
+        Err(ProtocolError::UnknownContentType { name: media.chars().take(64).collect() })
+    }
+}
+
+/// Returns the media type without its parameters.
+fn media_type(content_type: Option<&str>) -> Result<&str, ProtocolError> {
+    let whole = content_type.ok_or(ProtocolError::NoContentType)?;
+    let media = whole.split(';').next().unwrap_or_default().trim();
+    let token = |part: &str| {
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
+    };
+    if media.split_once('/').is_some_and(|(class, name)| token(class) && token(name)) {
+        return Ok(media);
+    }
+    Err(ProtocolError::UnknownContentType { name: whole.chars().take(64).collect() })
+}
+
+/// The bounds that timestamps are validated against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Acceptance {
+    /// The timestamp for records that have none, in nanoseconds since the Unix epoch.
+    pub now: i64,
+    /// The latest time that any correct clock could show. Timestamps may be slightly ahead of it.
+    pub latest: i64,
+    /// The oldest timestamp within retention. `None` if retention is unlimited.
+    pub oldest: Option<i64>,
+}
+
+/// The result of decoding a request body.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Intake {
+    /// The accepted records, by stream, in the order they were sent.
+    pub streams: Vec<StreamRecords>,
+    /// The rejected records.
+    pub refusals: Refusals,
+    /// The number of accepted records.
+    pub accepted: usize,
+    /// The size of the accepted lines and their original metadata.
+    pub bytes_accepted: usize,
+    /// Whether every accepted record had its own timestamp. Only then can an identical body be treated as a retry.
+    pub every_record_timed: bool,
+    /// A hash of the inputs other than the body that affected the result: the decoding version, and which timestamps were rejected or
+    /// replaced. A retry with a different hash counts as a new request. It is 0 if the first release decodes the body to the same records.
+    pub decisions: u64,
+    /// Records with their own deduplication key. They count as accepted but are not in `streams`.
+    pub keyed: Vec<Keyed>,
+    /// The per-item results, for protocols whose response lists every item.
+    pub items: Vec<Item>,
+}
+
+/// A record that is deduplicated by its own key, across requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyed {
+    /// Its index in `Intake::items`.
+    pub item: usize,
+    pub key: String,
+    /// Its stream, containing only this record.
+    pub stream: StreamRecords,
+}
+
+/// The rejected and repaired records of one body, counted by reason, with details for the first few rejections.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Refusals {
+    /// The first `REFUSALS_NAMED_MAX` rejections.
+    pub named: Vec<Refusal>,
+    /// The number of rejected records, by reason.
+    pub counts: BTreeMap<RefusalReason, usize>,
+    /// The number of accepted records with an unparseable timestamp. They get the arrival time and keep the original as a field.
+    pub strange_times: usize,
+    /// The number of repaired records, by reason.
+    pub repairs: BTreeMap<Repair, usize>,
+}
+
+impl Refusals {
+    /// Returns the number of rejected records.
+    pub fn total(&self) -> usize {
+        self.counts.values().sum()
+    }
+
+    /// Returns true if no record was rejected.
+    pub fn is_empty(&self) -> bool {
+        self.counts.is_empty()
+    }
+
+    /// Merges the rejections from a later part of the same request. `records` is the number of records before that part.
+    pub fn append(&mut self, later: Self, records: usize) {
+        later.counts.into_iter().for_each(|(reason, count)| *self.counts.entry(reason).or_default() += count);
+        for mut refusal in later.named {
+            if let BodyPosition::Record(number) = &mut refusal.at {
+                *number += records;
+            }
+            self.add(refusal, 0);
+        }
+    }
+
+    fn add(&mut self, refusal: Refusal, records: usize) {
+        *self.counts.entry(refusal.reason).or_default() += records;
+        if self.named.len() < REFUSALS_NAMED_MAX {
+            self.named.push(refusal);
+        }
+    }
+}
+
+impl fmt::Display for Refusals {
+    /// Writes one line per listed rejection, and a note if there may be more.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} records refused:", self.total())?;
+        for refusal in &self.named {
+            writeln!(f, "{refusal}")?;
+        }
+        if self.named.len() >= REFUSALS_NAMED_MAX {
+            writeln!(f, "only the first {REFUSALS_NAMED_MAX} are listed")?;
+        }
+        Ok(())
+    }
+}
+
+/// The position of a rejected item in a body. All numbers start at 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BodyPosition {
+    /// A whole stream in a Loki push.
+    Stream(usize),
+    /// One entry in a Loki push.
+    Entry { stream: usize, entry: usize },
+    /// A line of NDJSON.
+    Line(usize),
+    /// A record in any other protocol.
+    Record(usize),
+}
+
+impl fmt::Display for BodyPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stream(stream) => write!(f, "stream {stream}"),
+            Self::Entry { stream, entry } => write!(f, "stream {stream}, entry {entry}"),
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Record(record) => write!(f, "record {record}"),
+        }
+    }
+}
+
+/// A rejected record or stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub at: BodyPosition,
+    /// The byte position in the line or label string, starting at 1, if known.
+    pub column: Option<usize>,
+    pub reason: RefusalReason,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.column {
+            Some(column) => write!(f, "{}, column {column}: {}", self.at, self.reason),
+            None => write!(f, "{}: {}", self.at, self.reason),
+        }
+    }
+}
+
+/// The reason a record was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RefusalReason {
+    /// The record is not a valid JSON object, or is nested too deeply.
+    Malformed,
+    /// The protocol requires a timestamp, and there is none.
+    MissingTimestamp,
+    /// The timestamp is unparseable or outside the years 1677 to 2262.
+    InvalidTimestamp,
+    /// The timestamp is over 50 years off, but would be plausible in this unit.
+    TimestampUnit(&'static str),
+    /// The timestamp is too far ahead of the nodes' clocks.
+    TimestampTooNew,
+    /// The timestamp is older than the retention period.
+    TimestampTooOld,
+    LineTooLong,
+    /// The labels do not parse, or a label name is invalid.
+    InvalidLabels,
+    DuplicateLabel,
+    TooManyLabels,
+    /// A label or metadata field name is too long.
+    NameTooLong,
+    /// A label or metadata field value is too long.
+    ValueTooLong,
+    /// A metadata field has an empty name.
+    EmptyName,
+    TooManyFields,
+    MetadataTooLarge,
+    /// The named field, which holds the log line, is missing.
+    Missing(&'static str),
+    /// The record is not valid in its protocol.
+    Unreadable(&'static str),
+    /// The item would update or delete an existing record.
+    AppendOnly,
+    /// The record's stream would exceed the tenant's stream limit.
+    TooManyStreams,
+}
+
+impl RefusalReason {
+    /// Returns the value for the `reason` metric label.
+    pub fn metric(self) -> &'static str {
+        match self {
+            Self::Malformed | Self::Missing(_) | Self::Unreadable(_) => "malformed",
+            Self::AppendOnly => "append_only",
+            Self::TooManyStreams => "too_many_streams",
+            Self::MissingTimestamp => "missing_timestamp",
+            Self::InvalidTimestamp => "invalid_timestamp",
+            Self::TimestampUnit(_) => "timestamp_unit",
+            Self::TimestampTooNew => "timestamp_too_new",
+            Self::TimestampTooOld => "timestamp_too_old",
+            Self::LineTooLong => "line_too_long",
+            Self::InvalidLabels => "invalid_labels",
+            Self::DuplicateLabel => "duplicate_label",
+            Self::TooManyLabels => "too_many_labels",
+            Self::NameTooLong => "label_name_too_long",
+            Self::ValueTooLong => "label_value_too_long",
+            Self::EmptyName => "empty_field_name",
+            Self::TooManyFields => "too_many_fields",
+            Self::MetadataTooLarge => "metadata_too_large",
+        }
+    }
+}
+
+impl fmt::Display for RefusalReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed => f.write_str("no JSON object that can be read"),
+            Self::Missing(name) => write!(f, "it has no `{name}`"),
+            Self::Unreadable(why) => f.write_str(why),
+            Self::AppendOnly => f.write_str("records cannot be updated or deleted: use the `create` or `index` action"),
+            Self::TooManyStreams => {
+                f.write_str("the tenant would have too many streams in a shard; use fewer label values")
+            }
+            Self::MissingTimestamp => f.write_str("no timestamp"),
+            Self::InvalidTimestamp => {
+                f.write_str("the timestamp must be a string with RFC 3339 or integer nanoseconds")
+            }
+            Self::TimestampUnit(unit) => write!(f, "the timestamp looks like {unit}; nanoseconds are expected"),
+            Self::TimestampTooNew => {
+                write!(f, "the timestamp is more than {} s ahead of the nodes' clocks", TIMESTAMP_AHEAD_MAX.as_secs())
+            }
+            Self::TimestampTooOld => f.write_str("the timestamp is older than the retention period"),
+            Self::LineTooLong => write!(f, "the line has more than {LINE_BYTES_MAX} bytes"),
+            Self::InvalidLabels => {
+                f.write_str("invalid labels: expected {name=\"value\"} with names matching [a-zA-Z_][a-zA-Z0-9_]*")
+            }
+            Self::DuplicateLabel => f.write_str("duplicate label name"),
+            Self::TooManyLabels => write!(f, "a stream has more than {LABELS_MAX} labels"),
+            Self::NameTooLong => write!(f, "a name has more than {LABEL_NAME_BYTES_MAX} bytes"),
+            Self::ValueTooLong => write!(f, "a value has more than {LABEL_VALUE_BYTES_MAX} bytes"),
+            Self::EmptyName => f.write_str("a metadata field has no name"),
+            Self::TooManyFields => write!(f, "a record has more than {METADATA_FIELDS_MAX} metadata fields"),
+            Self::MetadataTooLarge => write!(f, "a record has more than {METADATA_BYTES_MAX} bytes of metadata"),
+        }
+    }
+}
+
+/// An error that rejects a whole request body.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// The compression or framing is corrupt.
+    #[error("the body is not valid {encoding}: {what}")]
+    Damaged {
+        encoding: &'static str,
+        /// The decoder's error message.
+        what: String,
+    },
+    /// The protobuf message is malformed.
+    #[error("malformed protobuf at byte {at}: {what}")]
+    Protobuf {
+        /// The zero-based offset in the decompressed body.
+        at: usize,
+        what: &'static str,
+    },
+    /// The JSON is invalid or does not have the expected structure.
+    #[error("malformed JSON: {what}")]
+    Json {
+        /// The parser's message, with line and column.
+        what: String,
+    },
+    /// The body exceeds a size limit.
+    #[error("the request is too large: more than {bound} {what}")]
+    TooLarge {
+        /// The unit of the limit, such as "records".
+        what: &'static str,
+        bound: usize,
+    },
+    /// The tenant exceeded its rate limit.
+    #[error("tenant rate limit exceeded: resend the whole request in {seconds} s")]
+    TooFast {
+        /// The time until the request would be allowed.
+        seconds: u64,
+    },
+    /// The node lacks the memory to decompress the body.
+    #[error("the node does not have enough free memory for this request: resend the whole request later")]
+    NoRoom,
+    /// The required `Content-Type` header is missing.
+    #[error("a push needs a Content-Type: application/json or application/x-protobuf")]
+    NoContentType,
+    /// The endpoint does not support this `Content-Type`.
+    #[error("Content-Type {name:?} is not supported by this endpoint")]
+    UnknownContentType {
+        /// The header value, truncated to 64 characters.
+        name: String,
+    },
+    /// The `Content-Encoding` is not supported.
+    #[error("Content-Encoding {name:?} is not one of gzip, deflate, zstd, snappy")]
+    UnknownEncoding {
+        /// The header value, truncated to 64 characters.
+        name: String,
+    },
+}
+
+/// The HTTP status for a [`ProtocolError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// 400.
+    Malformed,
+    /// 413.
+    TooLarge,
+    /// 415.
+    UnsupportedType,
+    /// 429.
+    TooFast,
+    /// 503.
+    NoRoom,
+}
+
+impl ProtocolError {
+    /// Returns the HTTP status to respond with.
+    pub fn verdict(&self) -> Verdict {
+        match self {
+            Self::Damaged { .. } | Self::Protobuf { .. } | Self::Json { .. } | Self::NoContentType => {
+                Verdict::Malformed
+            }
+            Self::TooLarge { .. } => Verdict::TooLarge,
+            Self::TooFast { .. } => Verdict::TooFast,
+            Self::NoRoom => Verdict::NoRoom,
+            Self::UnknownContentType { .. } | Self::UnknownEncoding { .. } => Verdict::UnsupportedType,
+        }
+    }
+
+    /// Only memory and rate limit errors are retryable.
+    pub fn class(&self) -> Class {
+        if matches!(self, Self::NoRoom | Self::TooFast { .. }) { Class::Retry } else { Class::Refuse }
+    }
+}
+
+/// Decodes a body returned by [`inflate`]. Lines that need no unescaping are slices of the body.
+pub fn decode(kind: BodyKind, body: &Bytes, acceptance: &Acceptance, preset: &Preset) -> Result<Intake, ProtocolError> {
+    let (mut gather, mut items) = (Gather::new(acceptance, preset), Vec::new());
+    match kind {
+        BodyKind::LokiProtobuf => return loki_protobuf::decode(body, Judge::new(acceptance, preset.lenient)),
+        BodyKind::LokiJson => return loki_json::decode(body, acceptance, preset.lenient),
+        BodyKind::Json => return records::decode(Manner::Json, body, acceptance, preset),
+        BodyKind::Records => return records::decode(Manner::First, body, acceptance, preset),
+        BodyKind::OtlpProtobuf | BodyKind::OtlpGrpc => otlp::protobuf::decode(body, &mut gather)?,
+        BodyKind::OtlpJson => otlp::json::decode(body, &mut gather)?,
+        BodyKind::Bulk => items = elasticsearch::bulk(body, &mut gather)?,
+        BodyKind::Document => items = elasticsearch::single(body, &mut gather)?,
+        BodyKind::Splunk => splunk::events(body, &mut gather)?,
+        BodyKind::SplunkRaw => splunk::raw(body, &mut gather)?,
+        BodyKind::Datadog => datadog::decode(body, &mut gather)?,
+        BodyKind::Gelf => gelf::decode(body, &mut gather)?,
+        BodyKind::Journal => journal::decode(body, &mut gather)?,
+        BodyKind::Syslog => syslog::decode(body, &mut gather)?,
+        BodyKind::Forward => forward::decode(body, &mut gather)?,
+        BodyKind::JsonLines => json_lines::decode(body, &mut gather)?,
+    }
+    Ok(Intake { items, ..gather.finish() })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,76 @@
+//! Groups records into streams, for protocols in which each record has its own labels.
+
+use std::collections::BTreeMap;
+
+use millpond_base::label::Labels;
+use millpond_base::record::{StreamRecords, Text};
+
+use super::judge::{self, Judge};
+use super::{Intake, ProtocolError, RefusalReason};
+use crate::normalize::SERVICE_NAME;
+
+/// The streams of a body, in order of first appearance.
+#[derive(Default)]
+pub(super) struct Streams {
+    pub(super) list: Vec<StreamRecords>,
+    /// Maps the labels as sent, with each string terminated by 0xff, to a stream index.
+    known: BTreeMap<Box<[u8]>, usize>,
+    /// The lookup keys of the latest record and the one before it.
+    sent: Vec<u8>,
+    sent_before: Vec<u8>,
+    /// The stream of the latest record.
+    last: Option<usize>,
+}
+
+impl Streams {
+    /// Returns the index of the stream with these labels, creating it if needed. Each distinct label set is validated only once.
+    pub(super) fn find(
+        &mut self,
+        judge: &mut Judge<'_>,
+        labels: &[(Text, Text)],
+        service: Option<&Text>,
+    ) -> Result<Result<usize, RefusalReason>, ProtocolError> {
+        let service = service.map(|service| (Text::from_static(SERVICE_NAME), service.clone()));
+        std::mem::swap(&mut self.sent, &mut self.sent_before);
+        self.sent.clear();
+        for text in labels.iter().chain(&service).flat_map(|(name, value)| [name, value]) {
+            self.sent.extend_from_slice(text.as_bytes());
+            self.sent.push(0xff);
+        }
+        self.last =
+            self.last.filter(|_| self.sent == self.sent_before).or_else(|| self.known.get(&*self.sent).copied());
+        if let Some(stream) = self.last {
+            return Ok(Ok(stream));
+        }
+        let labels = match judge_labels(labels, service) {
+            Ok(labels) => labels,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        judge.stream()?;
+        let stream = self.list.len();
+        self.list.push(StreamRecords { labels, records: Vec::new() });
+        self.known.insert(self.sent.clone().into(), stream);
+        self.last = Some(stream);
+        Ok(Ok(stream))
+    }
+
+    /// Adds all streams to the validator and returns the decoded request.
+    pub(super) fn close(self, mut judge: Judge<'_>) -> Intake {
+        for (number, stream) in (1..).zip(self.list) {
+            judge.close(number, Ok(stream.labels), stream.records);
+        }
+        judge.finish()
+    }
+}
+
+/// Validates the labels, then sets the service. A service derived from a field does not count toward the label limit.
+fn judge_labels(labels: &[(Text, Text)], service: Option<(Text, Text)>) -> Result<Labels, RefusalReason> {
+    let labels = judge::labels(labels)?;
+    match &service {
+        Some((_, value)) => {
+            let named = |(name, label)| (name, if name == SERVICE_NAME { value.as_str() } else { label });
+            Ok(Labels::new(labels.iter().map(named)))
+        }
+        None => Ok(labels),
+    }
+}

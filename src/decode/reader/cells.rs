@@ -1,0 +1,75 @@
+//! Splits a table row into cells. Quoting follows RFC 4180, and any other quote is treated as ordinary text.
+
+use millpond_base::limits::DOCUMENT_MEMBERS_MAX;
+use millpond_base::record::Text;
+
+use crate::json::within;
+
+#[derive(Debug, Default)]
+pub(super) struct Cells {
+    pub(super) values: Vec<Text>,
+    /// Whether the row ends inside a quoted cell.
+    pub(super) is_open: bool,
+}
+
+/// Returns the length of a quoted value, excluding its closing quote.
+fn quoted_length(text: &str) -> Option<usize> {
+    let mut at = 0;
+    loop {
+        at += memchr::memchr(b'"', &text.as_bytes()[at..])?;
+        if !text[at + 1..].starts_with('"') {
+            return Some(at);
+        }
+        at += 2;
+    }
+}
+
+pub(super) fn split(row: &Text, separator: char, is_quoted: bool) -> Cells {
+    let (mut cells, mut rest) = (Cells::default(), Some(row.as_str()));
+    while let Some(text) = rest {
+        if let Some(quoted) = text.trim_start_matches(' ').strip_prefix('"').filter(|_| is_quoted) {
+            let Some(length) = quoted_length(quoted) else { return Cells { is_open: true, ..cells } };
+            let (value, after) = (&quoted[..length], quoted[length + 1..].trim_start_matches(' '));
+            if after.is_empty() || after.starts_with(separator) {
+                let has_quotes = value.contains('"');
+                cells.values.push(if has_quotes {
+                    value.replace("\"\"", "\"").into()
+                } else {
+                    within(row.buffer(), value)
+                });
+                rest = after.strip_prefix(separator);
+                continue;
+            }
+        }
+        let next = text.split_once(separator).filter(|_| cells.values.len() < DOCUMENT_MEMBERS_MAX);
+        cells.values.push(within(row.buffer(), next.map_or(text, |(value, _)| value).trim_ascii()));
+        rest = next.map(|(_, after)| after);
+    }
+    cells
+}
+
+/// Scans a line that continues a quoted cell. Returns the number of cells that end in it and whether another is left open, or `None` if its
+/// first quote cannot close a cell.
+pub(super) fn continue_row(line: &Text, separator: char) -> Option<(usize, bool)> {
+    let text = line.as_str();
+    let Some(length) = quoted_length(text) else { return Some((0, true)) };
+    let after = text[length + 1..].trim_start_matches(' ');
+    if after.is_empty() {
+        return Some((1, false));
+    }
+    let rest = split(&within(line.buffer(), after.strip_prefix(separator)?), separator, true);
+    Some((1 + rest.values.len(), rest.is_open))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotes_protect_separators_and_a_stray_quote_is_text() {
+        let cells = split(&r#"a, "b,""c""" ,,5" disk,"GET /" 200,"#.into(), ',', true);
+        let values: Vec<&str> = cells.values.iter().map(Text::as_str).collect();
+        assert_eq!((values, cells.is_open), (vec!["a", "b,\"c\"", "", "5\" disk", "\"GET /\" 200", ""], false));
+        assert!(split(&"a;\"b;".into(), ';', true).is_open);
+    }
+}

@@ -1,0 +1,149 @@
+//! Detects table headers and converts rows into records.
+
+use millpond_base::record::Text;
+use millpond_base::time::{Moment, Time};
+
+use super::cells::split;
+use crate::normalize::{Level, RawRecord, Role, role, time_of_value};
+
+const SEPARATORS: [char; 4] = ['|', ',', ';', '\t'];
+const NAME_BYTES_MAX: usize = 96;
+const NAME_WORDS_MAX: usize = 6;
+
+/// The column or columns that hold a row's timestamp.
+#[derive(Clone, Copy, Debug)]
+enum TimeColumn {
+    One(usize),
+    Pair { date: usize, time: usize },
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Columns {
+    names: Vec<Text>,
+    pub(super) separator: char,
+    /// False for W3C logs, which do not quote values and write `-` for an empty one.
+    pub(super) is_quoted: bool,
+    is_utc: bool,
+    /// `None` until detected from a row.
+    time: Option<TimeColumn>,
+}
+
+fn is_name(cell: &Text) -> bool {
+    let name = cell.as_str();
+    name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_alphabetic() || "@_#".contains(first))
+        && !name.contains(['=', '"', '{', '\n'])
+        && !name.contains(": ")
+        && name.split(' ').count() <= NAME_WORDS_MAX
+}
+
+fn is_time_name(name: &Text) -> bool {
+    let lower = name.as_str().to_ascii_lowercase();
+    let has_word = lower.split([' ', '_', '-', '.', '(']).any(|word| matches!(word, "time" | "date" | "timestamp"));
+    has_word || matches!(role(name.as_bytes()), Role::Time(_))
+}
+
+impl Columns {
+    /// Parses a line as a header, if it looks like one.
+    pub(super) fn of_header(line: &Text, is_expected: bool) -> Option<Self> {
+        let splits = SEPARATORS.into_iter().map(|separator| (split(line, separator, true), separator));
+        let (cells, separator) =
+            splits.filter(|(cells, _)| !cells.is_open).max_by_key(|(cells, _)| cells.values.len())?;
+        let named = || cells.values.iter().filter(|name| !name.is_empty());
+        // A spreadsheet pads its title row with separators.
+        (named().count() >= 2 && 2 * named().count() > cells.values.len() && named().all(is_name)).then_some(())?;
+        let has_level = named().any(|name| Level::of_word(name.as_bytes()).is_some());
+        let columns = Self { names: cells.values, separator, is_quoted: true, is_utc: false, time: None };
+        let is_sentence = line.as_str().contains(", ") || line.as_str().contains("; ");
+        (is_expected || columns.has_known_names() || columns.names.len() >= 3 && !is_sentence && !has_level)
+            .then_some(columns)
+    }
+
+    /// Parses a W3C `#Fields:` line or Zeek's `#fields` line.
+    pub(super) fn of_w3c(line: &str, is_local: bool) -> Option<Self> {
+        let names = line.strip_prefix("#Fields:").or_else(|| line.strip_prefix("#fields\t"))?.trim_ascii();
+        let separator = [',', '\t'].into_iter().find(|separator| names.contains(*separator)).unwrap_or(' ');
+        let names = names.split(separator).filter(|name| !name.is_empty()).map(Text::from).collect();
+        Some(Self { names, separator, is_quoted: false, is_utc: !is_local, time: None })
+    }
+
+    /// Returns true if a column has a typical timestamp name, or two have typical log column names such as level and message.
+    pub(super) fn has_known_names(&self) -> bool {
+        let is_known = |name: &Text| {
+            let exact = ["level", "severity", "date and time", "date time", "date/time"];
+            role(name.as_bytes()) != Role::Other
+                || exact.iter().any(|known| name.as_bytes().eq_ignore_ascii_case(known.as_bytes()))
+        };
+        let known = || self.names.iter().filter(|name| is_known(name));
+        known().any(is_time_name) || known().count() >= 2
+    }
+
+    /// Allows one extra cell, because Windows Event Viewer adds an unnamed message column.
+    pub(super) fn cells_max(&self) -> usize {
+        self.names.len() + 1
+    }
+
+    /// Returns true if a row has a cell for each column.
+    pub(super) fn is_complete(&self, cells: &[Text]) -> bool {
+        (self.names.len()..=self.cells_max()).contains(&cells.len())
+    }
+
+    /// Returns true if the first row confirms that the line before it is a header.
+    pub(super) fn is_confirmed_by(&self, cells: &[Text], is_expected: bool, moment: &Moment) -> bool {
+        let is_timed = self.has_known_names() && self.find_time(cells, moment).is_some();
+        let is_typed = cells.iter().any(|cell| cell.as_bytes().first().is_some_and(u8::is_ascii_digit));
+        let repeats_a_name = cells.iter().zip(&self.names).any(|(cell, name)| cell == name && !cell.is_empty());
+        is_timed
+            || cells.len() == self.names.len() && !repeats_a_name && (is_expected || is_typed || self.has_known_names())
+    }
+
+    fn read_time(&self, column: TimeColumn, cells: &[Text], moment: &Moment) -> Time {
+        let cell = |at: usize| cells.get(at).map_or("", Text::as_str);
+        match column {
+            TimeColumn::One(at) if cell(at).is_empty() => Time::Absent,
+            TimeColumn::One(at) => time_of_value(cell(at), moment),
+            TimeColumn::Pair { date, time } => moment.parse(&format!("{} {}", cell(date), cell(time))),
+        }
+    }
+
+    /// Finds the timestamp column, preferring columns with a timestamp name. Any other column must hold a formatted date, because a large
+    /// number could be anything.
+    fn find_time(&self, cells: &[Text], moment: &Moment) -> Option<TimeColumn> {
+        let named =
+            |wanted: &str| self.names.iter().position(|name| name.as_bytes().eq_ignore_ascii_case(wanted.as_bytes()));
+        let pair = named("date").zip(named("time")).map(|(date, time)| TimeColumn::Pair { date, time });
+        let mut by_name: Vec<usize> = (0..self.names.len()).filter(|at| is_time_name(&self.names[*at])).collect();
+        by_name.sort_by_key(|at| if let Role::Time(rank) = role(self.names[*at].as_bytes()) { rank } else { u8::MAX });
+        let by_value = (0..cells.len()).filter(|at| cells[*at].as_bytes().contains(&b':'));
+        let mut candidates = pair.into_iter().chain(by_name.into_iter().chain(by_value).map(TimeColumn::One));
+        candidates.find(|column| self.read_time(*column, cells, moment).is_readable())
+    }
+
+    /// Converts a row into a record. Returns `None` if the line has no separator.
+    pub(super) fn record(&mut self, row: &Text, mut cells: Vec<Text>, moment: &Moment) -> Option<RawRecord> {
+        // CloudFront separates names with spaces but values with tabs. Exchange quotes its values.
+        if !self.is_quoted && (self.separator == ',' || row.as_bytes().contains(&b'\t')) {
+            cells = if self.separator == ',' { split(row, ',', true) } else { split(row, '\t', false) }.values;
+        }
+        (cells.len() > 1).then_some(())?;
+        let utc = Moment::utc(moment.now);
+        let moment = if self.is_utc { &utc } else { moment };
+        self.time = self.time.or_else(|| self.find_time(&cells, moment));
+        let time = match self.time {
+            Some(column) => self.read_time(column, &cells, moment),
+            None if self.names.iter().any(|name| matches!(role(name.as_bytes()), Role::Time(_))) => Time::Invalid,
+            None => super::line::search(row.as_bytes(), moment).unwrap_or_default(),
+        };
+        let name = |at: usize| {
+            self.names
+                .get(at)
+                .filter(|name| !name.is_empty())
+                .cloned()
+                .unwrap_or_else(|| format!("column_{}", at + 1).into())
+        };
+        let has_value = |cell: &Text| !cell.is_empty() && (self.is_quoted || cell.as_bytes() != b"-");
+        let fields =
+            cells.into_iter().enumerate().filter(|(_, cell)| has_value(cell)).map(|(at, cell)| (name(at), cell));
+        Some(RawRecord { time, text: row.clone(), fields: fields.collect(), ..RawRecord::default() })
+    }
+}

@@ -1,0 +1,147 @@
+//! Parses text lines: extracts the timestamp and strips a container runtime's prefix. Everything else stays in the text.
+
+use millpond_base::record::Text;
+use millpond_base::time::{MONTHS, Moment, Time};
+
+use super::parts::Part;
+use super::trace::Shape;
+use crate::normalize::{RawRecord, SEVERITIES, split_priority, time_of_value, without_colors_at_start};
+
+/// How far into a line its timestamp may start.
+const SEARCHED_BYTES: usize = 256;
+/// How many header words may precede a timestamp that has no brackets and no key.
+const WORDS_BEFORE_MAX: usize = 3;
+
+/// Parses a line. If a container runtime wrote it, also returns its stream and whether it completes a line.
+pub(super) fn read(text: Text, moment: &Moment) -> (RawRecord, Option<Part>) {
+    let (line, mut record) = (text.as_bytes(), RawRecord::default());
+    match moment.parse_start(line) {
+        Some((time, length)) => {
+            record.time = time;
+            if let Some((part, rest)) = container(&line[length..]) {
+                record.field("stream", Some(part.output.clone()));
+                record.text = Text::within(text.buffer(), &text.as_str()[line.len() - rest.len()..]);
+                return (record, Some(part));
+            }
+        }
+        None => {
+            let (severity, rest) = priority(line).map_or((None, line), |(severity, rest)| (Some(severity), rest));
+            record.field("severity", severity.map(Text::from_static));
+            record.time = search(rest, moment).unwrap_or_default();
+        }
+    }
+    record.text = text;
+    (record, None)
+}
+
+/// Parses the ` stdout F text` that container runtimes write after the timestamp.
+fn container(rest: &[u8]) -> Option<(Part, &[u8])> {
+    let (output, rest) = match rest.strip_prefix(b" std")? {
+        [b'o', b'u', b't', b' ', rest @ ..] => ("stdout", rest),
+        [b'e', b'r', b'r', b' ', rest @ ..] => ("stderr", rest),
+        _ => return None,
+    };
+    let end = memchr::memchr(b' ', rest).unwrap_or(rest.len());
+    let ([flag @ (b'F' | b'P')] | [flag @ (b'F' | b'P'), b':', ..]) = &rest[..end] else { return None };
+    Some((Part { output: Text::from_static(output), is_last: *flag == b'F' }, rest.get(end + 1..).unwrap_or_default()))
+}
+
+/// Parses a syslog priority such as `<165>` and an optional version. Returns the severity and the rest.
+fn priority(line: &[u8]) -> Option<(&'static str, &[u8])> {
+    let (severity, rest) = split_priority(line)?;
+    Some((SEVERITIES[usize::from(severity)], rest.strip_prefix(b"1 ").unwrap_or(rest)))
+}
+
+/// Finds the timestamp of a line, ignoring dates in the middle of a sentence.
+pub(super) fn search(line: &[u8], moment: &Moment) -> Option<Time> {
+    let line = without_colors_at_start(line);
+    // W3C logs are in UTC.
+    if let Some(date) = line.strip_prefix(b"#Date: ") {
+        return at_start(date, &Moment::utc(moment.now));
+    }
+    let searched = &line[..line.len().min(SEARCHED_BYTES)];
+    let marked = |at: usize| match line[at] {
+        b'[' => at_start(&line[at + 1..], moment).or_else(|| unix_time(&line[1..], moment).filter(|_| at == 0)),
+        _ => of_key(&line[..at], &line[at + 1..], moment),
+    };
+    let time = after_header(line, moment)
+        .or_else(|| klog(line, moment))
+        .or_else(|| unix_time(line, moment))
+        .or_else(|| memchr::memchr2_iter(b'[', b'=', searched).find_map(marked));
+    // The message of an exception may quote any date.
+    time.filter(|_| !matches!(Shape::of(line), Shape::Header | Shape::Cause | Shape::Uncaught))
+}
+
+fn at_start(text: &[u8], moment: &Moment) -> Option<Time> {
+    moment.parse_start(text).map(|(time, _)| time)
+}
+
+/// Finds a timestamp after a short header: `INFO 2026-..`, `https 2026-..`, `1:M 21 Dec 2026 ..`, `# Time: 2026-..`, `"2026-..",`.
+fn after_header(line: &[u8], moment: &Moment) -> Option<Time> {
+    const PLAIN_WORDS: [&str; 12] =
+        ["http", "https", "grpcs", "ws", "wss", "tls", "trace", "debug", "info", "warn", "warning", "error"];
+    let mut rest = line;
+    for _ in 0..=WORDS_BEFORE_MAX {
+        if let Some(time) = at_start(rest.strip_prefix(b"\"").unwrap_or(rest), moment) {
+            return Some(time);
+        }
+        let length =
+            rest.iter().take(SEARCHED_BYTES).position(|byte| matches!(byte, b' ' | b'\t' | b',' | b';' | b'|'))?;
+        let word = &rest[..length];
+        let bare = word.strip_suffix(b":").unwrap_or(word);
+        let is_prose =
+            bare.iter().all(u8::is_ascii_alphabetic) && bare.iter().any(u8::is_ascii_lowercase) && rest[length] == b' ';
+        let is_known =
+            || word == b"Time:" || PLAIN_WORDS.iter().any(|known| bare.eq_ignore_ascii_case(known.as_bytes()));
+        // An indented or `key: value` line is part of a data dump, so its dates are not log timestamps.
+        if word.is_empty() || word.ends_with(b"\":") || word.contains(&b'=') || is_prose && !is_known() {
+            return None;
+        }
+        rest = without_colors_at_start(rest[length + 1..].trim_ascii_start());
+    }
+    None
+}
+
+/// Parses `1797883200.123` (Squid, auditd) or `1797883200]` (Nagios). Ten bare digits could be any number.
+fn unix_time(text: &[u8], moment: &Moment) -> Option<Time> {
+    matches!(text.get(10)?, b'.' | b']').then_some(())?;
+    let length = text.iter().take(32).take_while(|byte| byte.is_ascii_digit() || **byte == b'.').count();
+    let nanos = time_of_value(std::str::from_utf8(&text[..length]).ok()?, moment).nanos()?;
+    (!moment.is_ahead(nanos)).then_some(Time::At(nanos))
+}
+
+/// Parses the timestamp in a logfmt pair, given the text before and after its `=`.
+fn of_key(before: &[u8], value: &[u8], moment: &Moment) -> Option<Time> {
+    let mut words = before.rsplit(|byte| *byte == b' ');
+    let key = words.next()?;
+    if key == b"msg" {
+        return unix_time(value.strip_prefix(b"audit(")?, moment);
+    }
+    let is_key = matches!(key, b"time" | b"ts" | b"timestamp" | b"t" | b"@timestamp");
+    (is_key && memchr::memchr_iter(b'"', before).count().is_multiple_of(2)).then_some(())?;
+    let (value, end) = value.strip_prefix(b"\"").map_or((value, b' '), |value| (value, b'"'));
+    let text = std::str::from_utf8(value.split(|byte| *byte == end).next()?).ok()?;
+    // FortiOS writes `date=2026-12-21 time=20:00:00 .. tz="+0100"`.
+    let date = words.next().and_then(|word| std::str::from_utf8(word.strip_prefix(b"date=")?).ok());
+    let zone = || {
+        let zone = &value[memchr::memmem::find(value, b" tz=\"")? + 5..];
+        std::str::from_utf8(zone.split(|byte| *byte == b'"').next()?).ok()
+    };
+    let time = date.map_or_else(
+        || time_of_value(text, moment),
+        |date| moment.parse(&format!("{date} {text} {}", zone().unwrap_or_default())),
+    );
+    time.is_readable().then_some(time).or_else(|| at_start(value, moment))
+}
+
+/// Parses Kubernetes klog lines such as `I1221 20:00:00.123456 7 main.go:12] text`.
+fn klog(line: &[u8], moment: &Moment) -> Option<Time> {
+    let (level, date) = (line.first()?, line.get(1..5)?);
+    if !b"IWEF".contains(level) || !date.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let (month, day) = std::str::from_utf8(date).ok()?.split_at(2);
+    let month = std::str::from_utf8(*MONTHS.get(month.parse::<usize>().ok()?.checked_sub(1)?)?).ok()?;
+    let clock = line.get(5..)?.strip_prefix(b" ")?.split(|byte| *byte == b' ').next()?;
+    Some(moment.parse(&format!("{month} {day} {}", std::str::from_utf8(clock).ok()?)))
+}

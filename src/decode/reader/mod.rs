@@ -1,0 +1,342 @@
+//! Extracts records from log files and request bodies, detecting the format from the content.
+//!
+//! ```text
+//!   {"time": "2026-12-21T20:00:00Z", "level": "info", "msg": "text", "user": 7}    JSON objects, one per line or multi-line
+//!   [{"message": "text"}, {"message": "text"}]                                     a JSON array
+//!   2026-12-21 20:00:00,123 - app - ERROR - text                                   text lines with a leading timestamp
+//!   Dec 21 20:00:00 web-1 sshd[900]: text                                          syslog, with or without <priority>
+//!   2026-12-21T20:00:00.123456789Z stdout F text                                   container logs; split lines are joined
+//!   {"log": "text\n", "stream": "stdout", "time": "2026-12-21T20:00:00.1Z"}
+//! ```
+//!
+//! A file may also be a table (`table.rs`) or an export that wraps its records in an object (`wrapper.rs`). Stack traces in files are
+//! joined into one record (`multiline.rs`).
+//!
+//! The reader only extracts values; [`crate::normalize`] interprets them. A record's text is unchanged, except that a container runtime's
+//! wrapping is removed. Unreadable input is reported with its line number. A truncated object is reread line by line, so later records are
+//! not lost.
+//!
+//! The reader is fed incrementally and buffers only incomplete records.
+
+mod cells;
+mod columns;
+mod line;
+mod multiline;
+mod nesting;
+mod object;
+mod parts;
+mod split;
+mod table;
+#[cfg(test)]
+mod tests;
+mod trace;
+mod wrapper;
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::Bytes;
+
+use self::multiline::Joiner;
+pub use self::multiline::Multiline;
+use self::parts::{Part, Parts};
+use self::split::{Form, Piece, Splitter};
+use self::table::{Output, Table};
+use crate::encoding;
+pub use crate::encoding::{Encoding, SNIFFED_BYTES, Unreadable, sniff};
+use crate::normalize::RawRecord;
+use millpond_base::limits::LINE_BYTES_MAX;
+use millpond_base::record::Text;
+use millpond_base::time::{DateEvidence, Moment, Time};
+
+/// The expected input format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Manner {
+    /// Detect the format per record. A line that is not JSON is text.
+    #[default]
+    Any,
+    /// Use `Json` or `Text` for the whole input, depending on the first record.
+    First,
+    /// Every line is text.
+    Text,
+    /// Every record must be a JSON object. Anything else is rejected.
+    Json,
+}
+
+/// A record and its position in the input.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// The number of its first line, starting at 1.
+    pub line: usize,
+    pub record: RawRecord,
+}
+
+/// Input that could not be read as a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// The number of its first line, starting at 1.
+    pub line: usize,
+    /// The byte position in that line, starting at 1, if known.
+    pub column: Option<usize>,
+    pub why: Why,
+}
+
+/// The reason that input could not be read as a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Why {
+    /// A JSON object was required, and the input is not one.
+    Malformed,
+    /// The input exceeds the line size limit.
+    TooLong,
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "line {}", self.line)?;
+        if let Some(column) = self.column {
+            write!(f, ", column {column}")?;
+        }
+        match self.why {
+            Why::Malformed => f.write_str(": not a valid JSON object"),
+            Why::TooLong => write!(f, ": more than {LINE_BYTES_MAX} bytes"),
+        }
+    }
+}
+
+/// Options that apply to files but not to request bodies.
+#[derive(Clone, Debug, Default)]
+pub struct FileOptions {
+    /// Which lines are joined.
+    pub multiline: Multiline,
+    /// Whether the file is known to be a table. Otherwise it is detected from its header.
+    pub is_table: bool,
+}
+
+/// Reads one file or body.
+#[derive(Debug)]
+pub struct Reader {
+    manner: Manner,
+    moment: Moment,
+    is_explicit: bool,
+    splitter: Splitter,
+    table: Option<Table>,
+    parts: Parts,
+    joiner: Joiner,
+    /// The most recent timestamp of a text line. Lines without a timestamp inherit it.
+    last: Time,
+    found: VecDeque<Result<Entry, Refused>>,
+}
+
+impl Reader {
+    /// Creates a reader for a request body.
+    pub fn new(manner: Manner, moment: Moment) -> Self {
+        Self {
+            manner,
+            moment,
+            is_explicit: false,
+            splitter: Splitter::new(manner),
+            table: None,
+            parts: Parts::default(),
+            joiner: Joiner::new(Multiline::Off),
+            last: Time::Absent,
+            found: VecDeque::new(),
+        }
+    }
+
+    /// Creates a reader for `/api/v1/records`, which keeps the sender's timestamps and labels. See
+    /// [`crate::normalize::Source::is_explicit`].
+    pub fn explicit(manner: Manner, moment: Moment) -> Self {
+        Self { is_explicit: true, ..Self::new(manner, moment) }
+    }
+
+    /// Creates a reader for a file. [`Manner::Text`] disables multi-line joining and table detection.
+    pub fn of_file(manner: Manner, moment: Moment, options: FileOptions) -> Self {
+        let mut reader = Self::new(manner, moment);
+        if manner != Manner::Text {
+            reader.splitter.unwraps = true;
+            let may_be_table = options.is_table || !matches!(options.multiline, Multiline::Start(_));
+            reader.table = (manner == Manner::Any && may_be_table).then(|| Table::new(options.is_table));
+            reader.joiner = Joiner::new(options.multiline);
+        }
+        reader
+    }
+
+    /// Prepares a new reader to continue in the middle of a file or after truncation. If the file is a table, `earlier` must have read its
+    /// header.
+    pub fn resume_after(&mut self, mut earlier: Self, is_truncated: bool) {
+        while earlier.next_entry().is_some() {}
+        self.table = earlier.table.map(|table| table.resumed(is_truncated));
+    }
+
+    /// Scans a whole input only to collect evidence about its day/month order.
+    pub fn survey_dates(mut self, mut evidence: DateEvidence, pieces: impl Iterator<Item = Bytes>) -> DateEvidence {
+        for piece in pieces.map(Some).chain([None]) {
+            match piece {
+                Some(piece) => self.feed(piece),
+                None => self.end(),
+            }
+            std::iter::from_fn(|| self.next_entry()).flatten().for_each(|entry| evidence.add(entry.record.time));
+        }
+        evidence
+    }
+
+    /// Supplies more input. All entries from earlier input must have been taken. The encoding is detected from the first piece, more
+    /// reliably the longer it is.
+    pub fn feed(&mut self, piece: Bytes) {
+        self.splitter.feed(piece);
+    }
+
+    /// Marks the end of the input, which completes any partial record.
+    pub fn end(&mut self) {
+        self.splitter.end();
+    }
+
+    /// Signals that the current end of the file was reached. Later lines are new, so they do not inherit an earlier timestamp.
+    pub fn caught_up(&mut self) {
+        self.last = Time::Absent;
+    }
+
+    /// Signals that the writer is idle, which releases the lines held for a continuation.
+    pub fn pause(&mut self) {
+        self.flush(false);
+        self.caught_up();
+    }
+
+    /// Updates the current time.
+    pub fn is_now(&mut self, now: i64) {
+        self.moment.now = now;
+    }
+
+    /// Returns true if there is incomplete input: an unterminated line, a partial container line, or an open wrapper.
+    pub fn has_begun(&self) -> bool {
+        self.splitter.has_begun() || self.splitter.is_in_wrapper() || !self.parts.is_empty()
+    }
+
+    /// Returns the number of complete lines held back for a continuation.
+    pub fn lines_held(&self) -> usize {
+        let first = self.joiner.first_line().into_iter().chain(self.table.as_ref().and_then(Table::first_line)).min();
+        first.map_or(0, |first| self.splitter.line().saturating_sub(first))
+    }
+
+    /// Returns true if a truncated object was reread as lines.
+    pub fn has_recovered(&self) -> bool {
+        self.splitter.has_recovered()
+    }
+
+    /// Returns the next record or error, or `None` if more input is needed.
+    pub fn next_entry(&mut self) -> Option<Result<Entry, Refused>> {
+        loop {
+            if let Some(found) = self.found.pop_front() {
+                return Some(found);
+            }
+            match self.splitter.next() {
+                Some(piece) => self.read(piece),
+                None if self.splitter.is_over() => {
+                    self.flush(true);
+                    return self.found.pop_front();
+                }
+                None => return None,
+            }
+        }
+    }
+
+    fn flush(&mut self, is_end: bool) {
+        self.with_table(|table, moment, out| table.flush(is_end, moment, out));
+        while is_end && let Some((entry, output)) = self.parts.take_any() {
+            self.take_of_container(entry, output);
+        }
+        self.joiner.flush(&mut self.found);
+    }
+
+    fn with_table(&mut self, step: impl FnOnce(&mut Table, &Moment, &mut Vec<Output>)) {
+        let (Some(table), mut outputs) = (&mut self.table, Vec::new()) else { return };
+        step(table, &self.moment, &mut outputs);
+        for output in outputs {
+            match output {
+                Output::Row(entry) => self.emit(Ok(entry)),
+                Output::Other(line, text) => self.read_record(line, text.buffer(), Form::Lines),
+            }
+        }
+    }
+
+    fn read(&mut self, piece: Piece) {
+        let Piece { line, bytes, is_cut, form } = piece;
+        if !is_cut && form == Form::Lines && self.table.as_ref().is_some_and(|table| table.wants(&bytes)) {
+            return self.with_table(|table, moment, out| table.push((line, encoding::text(&bytes)), moment, out));
+        }
+        if self.table.as_ref().is_some_and(|table| table.first_line().is_some()) {
+            self.flush(false);
+        }
+        if !is_cut {
+            return self.read_record(line, &bytes, form);
+        }
+        // The caller detects truncation by the text's length, but stripping leading zero bytes can bring it under the limit.
+        let text = encoding::text(&bytes);
+        if text.len() <= LINE_BYTES_MAX {
+            return self.emit(Err(Refused { line, column: None, why: Why::TooLong }));
+        }
+        let time = Some(line::read(text.clone(), &self.moment).0.time).filter(|time| *time != Time::Absent);
+        self.emit(Ok(Entry {
+            line,
+            record: RawRecord { time: time.unwrap_or(self.last), text, ..RawRecord::default() },
+        }));
+    }
+
+    fn read_record(&mut self, line: usize, bytes: &Bytes, form: Form) {
+        let is_object = form == Form::Objects || bytes.trim_ascii_start().starts_with(b"{");
+        if self.manner == Manner::First {
+            self.manner = if is_object { Manner::Json } else { Manner::Text };
+        }
+        if self.manner == Manner::Text
+            || self.manner == Manner::Any && (!is_object || self.joiner.is_continued_by(bytes))
+        {
+            return self.read_text(line, encoding::text(bytes));
+        }
+        match object::read(bytes, &self.moment, self.is_explicit) {
+            Ok((record, Some(part))) => self.take_part(Entry { line, record }, part),
+            Ok((mut record, None)) => {
+                if let shared @ [_, ..] = self.splitter.shared_fields() {
+                    record.fields.splice(..0, shared.iter().cloned());
+                }
+                self.emit(Ok(Entry { line, record }));
+            }
+            Err(_) if self.manner == Manner::Any => self.read_text(line, encoding::text(bytes)),
+            Err(column) => {
+                let column = (form == Form::Lines).then_some(column);
+                self.emit(Err(Refused { line, column, why: Why::Malformed }));
+            }
+        }
+    }
+
+    fn read_text(&mut self, line: usize, text: Text) {
+        let (mut record, part) = line::read(text, &self.moment);
+        if let Some(part) = part {
+            return self.take_part(Entry { line, record }, part);
+        }
+        let is_timed = record.time != Time::Absent;
+        if is_timed {
+            self.last = record.time;
+        } else {
+            record.time = self.last;
+        }
+        self.joiner.push(multiline::Line { entry: Entry { line, record }, is_timed, output: None }, &mut self.found);
+    }
+
+    fn take_part(&mut self, entry: Entry, part: Part) {
+        if let Some(whole) = self.parts.join(entry, &part) {
+            self.take_of_container(whole, part.output);
+        }
+    }
+
+    fn take_of_container(&mut self, entry: Entry, output: Text) {
+        let text = entry.record.text.as_bytes();
+        let is_timed = text.starts_with(b"{") || line::search(text, &self.moment).is_some();
+        self.joiner.push(multiline::Line { entry, is_timed, output: Some(output) }, &mut self.found);
+    }
+
+    /// Emits an item that is never joined, after flushing the lines before it.
+    fn emit(&mut self, found: Result<Entry, Refused>) {
+        self.joiner.flush(&mut self.found);
+        self.found.push_back(found);
+    }
+}

@@ -1,0 +1,298 @@
+//! Joins lines into multi-line records: a stack trace with the log line that introduces it, or lines grouped by a pattern.
+//!
+//! A record is complete only when a line arrives that does not continue it, so the latest record is always held back. Lines that may start
+//! a trace, such as an exception and its message, are *candidates*. A stack frame confirms them; otherwise each becomes a separate record.
+
+use std::collections::VecDeque;
+use std::str::FromStr;
+
+use millpond_base::limits::LINE_BYTES_MAX;
+use millpond_base::record::Text;
+use regex_automata::meta::Regex;
+
+use super::Entry;
+use super::trace::{self, Shape};
+use crate::normalize::{Level, level_of_line};
+
+/// The maximum number of lines between the start of a trace and its first frame.
+const CANDIDATES_MAX: usize = 64;
+/// The maximum number of lines from a container's other output stream that may interrupt a trace.
+const DEFERRED_MAX: usize = 64;
+/// The maximum number of blank lines restored between two lines of a record.
+const BLANK_LINES_MAX: usize = 8;
+
+/// Which lines are joined.
+#[derive(Clone, Debug, Default)]
+pub enum Multiline {
+    /// No lines are joined.
+    Off,
+    /// Stack traces are joined.
+    #[default]
+    Traces,
+    /// A line that matches starts a record, and every other line continues one.
+    Start(Regex),
+}
+
+impl FromStr for Multiline {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let cause = |error: regex_automata::meta::BuildError| {
+            error.syntax_error().map_or_else(|| error.to_string(), ToString::to_string)
+        };
+        if text == "off" { Ok(Self::Off) } else { Regex::new(text).map(Self::Start).map_err(cause) }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Line {
+    pub(super) entry: Entry,
+    /// Whether its text has a timestamp.
+    pub(super) is_timed: bool,
+    /// The container's output stream (stdout or stderr), if a container wrote the line.
+    pub(super) output: Option<Text>,
+}
+
+impl Line {
+    fn bytes(&self) -> &[u8] {
+        self.entry.record.text.as_bytes()
+    }
+}
+
+/// The kind of text at the end of the open record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    /// Not a stack trace so far.
+    #[default]
+    Plain,
+    /// In Java, .NET or Node stack frames.
+    Frames,
+    /// In the message of a `Caused by` line.
+    Cause,
+    /// In the `{ .. }` that Node prints after the frames.
+    Properties,
+    Go,
+    PythonFrames,
+    /// After the last line of a Python traceback.
+    PythonEnd,
+    /// Between two chained Python tracebacks.
+    PythonChained,
+}
+
+#[derive(Debug)]
+pub(super) struct Joiner {
+    mode: Multiline,
+    /// The first line of the open record.
+    first: Option<Line>,
+    /// The record's text, once it has several lines. `last_line` is the number of its last line.
+    joined: String,
+    last_line: usize,
+    state: State,
+    candidates: Vec<Line>,
+    /// Whether the candidates are a multi-line message, which any line without a level marker continues.
+    is_in_message: bool,
+    /// Lines from the container's other output stream, deferred until the trace ends.
+    deferred: Vec<Line>,
+}
+
+type Out = VecDeque<Result<Entry, super::Refused>>;
+
+impl Joiner {
+    pub(super) fn new(mode: Multiline) -> Self {
+        let (first, joined, last_line, state, candidates, deferred) = Default::default();
+        Self { mode, first, joined, last_line, state, candidates, is_in_message: false, deferred }
+    }
+
+    /// Returns the number of the first line that is held back.
+    pub(super) fn first_line(&self) -> Option<usize> {
+        self.first.as_ref().or(self.candidates.first()).map(|line| line.entry.line)
+    }
+
+    /// Returns true if, by the start pattern, this line continues the open record even though it may look like JSON.
+    pub(super) fn is_continued_by(&self, line: &[u8]) -> bool {
+        let is_open = self.first.as_ref().is_some_and(|first| first.output.is_none());
+        is_open && matches!(&self.mode, Multiline::Start(start) if !start.is_match(line))
+    }
+
+    pub(super) fn push(&mut self, line: Line, out: &mut Out) {
+        while self.first.as_ref().or(self.candidates.first()).is_some_and(|open| open.output != line.output) {
+            if self.state != State::Plain && self.deferred.len() < DEFERRED_MAX {
+                return self.deferred.push(line);
+            }
+            self.end_record(out);
+            self.replay(out);
+        }
+        match &self.mode {
+            Multiline::Off => out.push_back(Ok(line.entry)),
+            Multiline::Start(start) if start.is_match(line.bytes()) => self.begin(line, State::Plain, out),
+            Multiline::Start(_) => self.append(line, State::Frames, out),
+            Multiline::Traces => self.push_to_trace(line, out),
+        }
+    }
+
+    /// Emits the open record and all other held lines.
+    pub(super) fn flush(&mut self, out: &mut Out) {
+        while self.first.is_some() || !self.candidates.is_empty() {
+            self.end_record(out);
+            self.replay(out);
+        }
+    }
+
+    fn replay(&mut self, out: &mut Out) {
+        std::mem::take(&mut self.deferred).into_iter().for_each(|line| self.push(line, out));
+    }
+
+    fn push_to_trace(&mut self, line: Line, out: &mut Out) {
+        let bytes = line.bytes();
+        if line.is_timed && !bytes.first().is_some_and(u8::is_ascii_whitespace) {
+            let is_traceback = bytes.ends_with(b"Traceback (most recent call last):");
+            return self.begin(line, if is_traceback { State::PythonFrames } else { State::Plain }, out);
+        }
+        let (shape, is_indented) = (Shape::of(bytes), bytes.first().is_some_and(u8::is_ascii_whitespace));
+        match (self.state, shape) {
+            (State::Properties, _) if is_indented => self.append(line, State::Properties, out),
+            (State::Properties, _) if bytes == b"}" => self.append(line, State::Frames, out),
+            (State::PythonFrames, _) if is_indented || shape == Shape::Blank => {
+                self.append(line, State::PythonFrames, out)
+            }
+            (State::PythonFrames, Shape::Header | Shape::Other) => self.append(line, State::PythonEnd, out),
+            (State::PythonFrames | State::PythonEnd, Shape::Chained) => self.confirm(line, State::PythonChained, out),
+            // If records start with a timestamp, a line without one must continue the exception message.
+            (State::PythonEnd, Shape::Header | Shape::Indented | Shape::Other) if self.is_timed() => {
+                self.confirm(line, State::PythonEnd, out);
+            }
+            (State::PythonChained, Shape::Traceback) => self.confirm(line, State::PythonFrames, out),
+            (State::Go, _) if shape == Shape::Goroutine || trace::is_of_go(bytes) => self.confirm(line, State::Go, out),
+            (State::Frames, _) if trace::is_node_version(bytes) && self.has_only_blank_candidates() => {
+                self.confirm(line, State::Frames, out);
+            }
+            (_, Shape::Frame) => {
+                let state = if bytes.ends_with(b" {") { State::Properties } else { State::Frames };
+                self.start_trace(line, state, out);
+            }
+            (_, Shape::Cause) => self.start_trace(line, State::Cause, out),
+            (_, Shape::Traceback | Shape::Goroutine) => {
+                let state = if shape == Shape::Traceback { State::PythonFrames } else { State::Go };
+                let is_of_thread =
+                    self.first.is_none() && self.candidates.len() == 1 && self.candidates[0].bytes().ends_with(b":");
+                let is_near = self.is_timed() || self.has_only_blank_candidates();
+                if is_of_thread || self.state == State::Plain && is_near && self.is_announced() {
+                    self.confirm(line, state, out);
+                } else {
+                    self.begin(line, state, out);
+                }
+            }
+            (_, Shape::GoPanic) => self.begin(line, State::Go, out),
+            (_, Shape::Uncaught | Shape::Header | Shape::Chained | Shape::Indented | Shape::Blank | Shape::Other) => {
+                self.push_candidate(line, shape, out);
+            }
+        }
+    }
+
+    fn has_only_blank_candidates(&self) -> bool {
+        self.candidates.iter().all(|line| line.bytes().trim_ascii().is_empty())
+    }
+
+    fn is_timed(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| first.is_timed)
+    }
+
+    fn is_announced(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| trace::announces_a_trace(first.bytes(), first.is_timed))
+    }
+
+    /// Holds a line back if a frame could still make it part of a trace.
+    fn push_candidate(&mut self, line: Line, shape: Shape, out: &mut Out) {
+        if shape == Shape::Uncaught {
+            self.flush(out);
+        } else if self.candidates.is_empty() {
+            let is_of_log_line = self.state == State::Plain && self.is_timed() && self.is_announced();
+            self.is_in_message = is_of_log_line || matches!(self.state, State::Cause | State::PythonEnd);
+        }
+        let is_start = matches!(shape, Shape::Header | Shape::Uncaught);
+        let is_unmarked = || self.first.is_none() || level_of_line(line.bytes()) == Level::Unknown;
+        let may_join = shape != Shape::Other || self.is_in_message && is_unmarked();
+        let is_open = is_start || self.first_line().is_some();
+        if may_join && is_open && self.candidates.len() < CANDIDATES_MAX {
+            self.is_in_message |= is_start;
+            self.candidates.push(line);
+        } else {
+            self.begin(line, State::Plain, out);
+        }
+    }
+
+    /// Handles a stack frame, deciding which of the preceding lines belong to its trace.
+    fn start_trace(&mut self, line: Line, state: State, out: &mut Out) {
+        let shapes: Vec<Shape> = self.candidates.iter().map(|line| Shape::of(line.bytes())).collect();
+        let uncaught = shapes.first().filter(|shape| **shape == Shape::Uncaught).map(|_| 0);
+        let header = uncaught.or_else(|| shapes.iter().rposition(|shape| *shape == Shape::Header));
+        let is_only_header = shapes.iter().filter(|shape| **shape == Shape::Header).count() == 1;
+        let continues = match self.state {
+            State::Plain => (is_only_header || self.is_timed()) && self.is_announced(),
+            // zap writes each function name on a separate line, before its file.
+            State::Frames => {
+                self.candidates.len() == 1 && line.bytes().starts_with(b"\t") && !line.bytes().starts_with(b"\tat ")
+            }
+            State::Cause => true,
+            State::Properties | State::Go | State::PythonFrames | State::PythonEnd | State::PythonChained => false,
+        };
+        if let Some(header) = header.filter(|_| !continues) {
+            let trace = self.candidates.split_off(header);
+            self.flush(out);
+            self.candidates = trace;
+        }
+        self.confirm(line, state, out);
+    }
+
+    /// Adds the candidates and a line to the open record.
+    fn confirm(&mut self, line: Line, state: State, out: &mut Out) {
+        for line in std::mem::take(&mut self.candidates).into_iter().chain([line]) {
+            self.append(line, state, out);
+        }
+    }
+
+    fn append(&mut self, mut line: Line, state: State, out: &mut Out) {
+        let Some(first) = &self.first else { return self.begin(line, state, out) };
+        // The splitter skips blank lines, but a container's blank lines have a prefix and do arrive here.
+        let skipped = if line.output.is_some() { 0 } else { line.entry.line.saturating_sub(self.last_line + 1) };
+        let breaks = 1 + skipped.min(BLANK_LINES_MAX);
+        if self.joined.len().max(first.bytes().len()) + breaks + line.bytes().len() > LINE_BYTES_MAX {
+            line.entry.record.level = first.entry.record.level.or(Some(self.level_of(first)));
+            return self.begin(line, state, out);
+        }
+        if self.joined.is_empty() {
+            self.joined.push_str(first.entry.record.text.as_str());
+        }
+        self.joined.extend(std::iter::repeat_n('\n', breaks));
+        self.joined.push_str(line.entry.record.text.as_str());
+        (self.last_line, self.state) = (line.entry.line, state);
+    }
+
+    fn begin(&mut self, line: Line, state: State, out: &mut Out) {
+        self.flush(out);
+        (self.last_line, self.state, self.first) = (line.entry.line, state, Some(line));
+    }
+
+    /// Returns the level of a record that starts with this line. A trace without a level marker is an error.
+    fn level_of(&self, first: &Line) -> Level {
+        let level = level_of_line(first.bytes());
+        if level == Level::Unknown && matches!(self.mode, Multiline::Traces) { Level::Error } else { level }
+    }
+
+    /// Emits the open record, then each candidate as a separate record.
+    fn end_record(&mut self, out: &mut Out) {
+        if let Some(mut first) = self.first.take() {
+            if !self.joined.is_empty() {
+                if first.entry.record.level.is_none() {
+                    first.entry.record.level = Some(self.level_of(&first)).filter(|level| *level != Level::Unknown);
+                }
+                first.entry.record.text = std::mem::take(&mut self.joined).into();
+            }
+            out.push_back(Ok(first.entry));
+        }
+        self.state = State::Plain;
+        if !self.candidates.is_empty() {
+            out.extend(self.candidates.drain(..).map(|line| Ok(line.entry)));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Converts one JSON object from a file or body into a record. In addition to the shared document rules, it handles the `labels` object,
+//! Docker's `json-file` format, and the byte arrays of `journalctl -o json`.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use millpond_base::label::label_name;
+use millpond_base::record::Text;
+use millpond_base::time::Moment;
+use serde::de::Deserializer as _;
+
+use super::parts::Part;
+use crate::encoding;
+use crate::json::{Any, Document, Skip, sanitized};
+use crate::normalize::{Layout, Pairs, RawRecord};
+
+/// Container runtimes split lines longer than this.
+const CONTAINER_PART_BYTES: usize = 16 << 10;
+
+/// Parses `bytes` as a single object. If Docker wrote it, also returns its stream and whether it completes a line.
+///
+/// # Errors
+/// The column of the first syntax error.
+pub(super) fn read(bytes: &Bytes, moment: &Moment, is_explicit: bool) -> Result<(RawRecord, Option<Part>), usize> {
+    let valid;
+    let (mut document, source) = match Document::read_exactly(bytes) {
+        Some(document) => (document, bytes),
+        None => {
+            valid = sanitized(bytes).ok_or_else(|| error_column(bytes))?;
+            (Document::read_exactly(&valid).ok_or_else(|| error_column(&valid))?, &valid)
+        }
+    };
+    let labels = take_labels(&mut document);
+    let layout = Layout::of(&document, moment);
+    let part = layout.text_at.and_then(|at| unwrap_text(&mut document, at));
+    let record = if is_explicit {
+        RawRecord::of_explicit(document, layout, source, moment)
+    } else {
+        RawRecord::of_layout(document, layout, Some(source))
+    };
+    Ok((RawRecord { labels, ..record }, part))
+}
+
+fn error_column(bytes: &[u8]) -> usize {
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let read = json.deserialize_map(Skip { depth: 0 }).and_then(|()| json.end());
+    // serde's columns start at 1, but it reports 0 at the very start of a line.
+    read.err().map_or(1, |error| error.column().max(1))
+}
+
+/// Removes the `labels` object and returns its members, with names converted to valid label names.
+fn take_labels(document: &mut Document) -> Pairs {
+    let mut labels = Pairs::new();
+    document.0.retain(|(name, value)| {
+        let members = name.as_bytes().eq_ignore_ascii_case(b"labels").then(|| value.members()).flatten();
+        let Some(Document(members)) = members else { return true };
+        labels.extend(members.into_iter().map(|(name, value)| match label_name(name.as_str()) {
+            Cow::Owned(valid) => (valid.into(), value.text),
+            Cow::Borrowed(_) => (name, value.text),
+        }));
+        false
+    });
+    labels
+}
+
+/// Removes the encoding that Docker and `journalctl` apply to a record's text.
+fn unwrap_text(document: &mut Document, at: usize) -> Option<Part> {
+    let is_docker =
+        document.0.iter().all(|(name, _)| matches!(name.as_bytes(), b"log" | b"stream" | b"time" | b"attrs"));
+    let output = is_docker.then(|| document.get("stream")).flatten();
+    let output = output.filter(|output| matches!(output.as_bytes(), b"stdout" | b"stderr")).cloned();
+    let (name, Any { text, is_string }) = &mut document.0[at];
+    if !*is_string
+        && name.as_bytes() == b"MESSAGE"
+        && let Ok(bytes) = serde_json::from_slice::<Vec<u8>>(text.as_bytes())
+    {
+        (*text, *is_string) = (encoding::text(&bytes.into()), true);
+    }
+    let part = Part { output: output?, is_last: text.as_bytes().ends_with(b"\n") || text.len() < CONTAINER_PART_BYTES };
+    if let Some(line) = text.as_str().strip_suffix('\n') {
+        *text = Text::within(text.buffer(), line.strip_suffix('\r').unwrap_or(line));
+    }
+    Some(part)
+}

@@ -1,0 +1,334 @@
+//! Splits input into one piece per record: lines, or JSON objects that may span several lines.
+
+use std::mem;
+
+use bytes::Bytes;
+use millpond_base::limits::{LINE_BYTES_MAX, READ_BYTES_MAX};
+use millpond_base::record::Text;
+
+use super::Manner;
+use super::nesting::{Nesting, Step};
+use super::wrapper::{self, NoOpening};
+use crate::encoding::Decoder;
+use crate::normalize::Pairs;
+
+/// How records are delimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// One record per line.
+    Lines,
+    /// One record per JSON object, regardless of line breaks.
+    Objects,
+}
+
+impl Form {
+    /// Detects the delimiting from the start of the input. Returns `None` if more input is needed.
+    fn of(text: &[u8], manner: Manner, is_end: bool) -> Option<Self> {
+        let text = text.trim_ascii_start();
+        let Some(first) = text.first() else { return is_end.then_some(Self::Lines) };
+        if manner == Manner::Text {
+            return Some(Self::Lines);
+        }
+        match first {
+            b'[' => match text[1..].trim_ascii_start().first() {
+                Some(b'{') => Some(Self::Objects),
+                None if !is_end => None,
+                _ => Some(Self::Lines),
+            },
+            b'{' => match memchr::memchr(b'\n', text) {
+                // The object continues on the next line.
+                Some(end) if text[..end].trim_ascii_end().last().is_some_and(|last| b"{[,".contains(last)) => {
+                    Some(Self::Objects)
+                }
+                None if !is_end && text.len() <= READ_BYTES_MAX => None,
+                _ => Some(Self::Lines),
+            },
+            _ => Some(Self::Lines),
+        }
+    }
+}
+
+/// The bytes of one record.
+#[derive(Debug)]
+pub(super) struct Piece {
+    /// The number of its first line, starting at 1.
+    pub(super) line: usize,
+    pub(super) bytes: Bytes,
+    /// Whether it was truncated to `READ_BYTES_MAX`.
+    pub(super) is_cut: bool,
+    pub(super) form: Form,
+}
+
+/// The splitter's position in an object that wraps a list of records.
+#[derive(Debug)]
+enum Wrapper {
+    /// In the list, whose records share these fields.
+    List(Pairs),
+    /// After the list.
+    Rest,
+}
+
+#[derive(Debug)]
+pub(super) struct Splitter {
+    manner: Manner,
+    decoder: Decoder,
+    form: Option<Form>,
+    /// The latest input. `at` is the read position in it.
+    fed: Bytes,
+    at: usize,
+    /// The start of the current record, from earlier input.
+    begun: Vec<u8>,
+    is_too_long: bool,
+    /// The current line number. `begins` is the line on which `begun` starts.
+    line: usize,
+    begins: usize,
+    nesting: Nesting,
+    /// The unread lines of a truncated object, and the number of the first.
+    broken: (Bytes, usize),
+    has_recovered: bool,
+    /// Whether the input is a single JSON array.
+    is_list: bool,
+    is_end: bool,
+    /// Whether wrappers are recognized.
+    pub(super) unwraps: bool,
+    wrapper: Option<Wrapper>,
+}
+
+impl Splitter {
+    pub(super) fn new(manner: Manner) -> Self {
+        Self {
+            manner,
+            decoder: Decoder::default(),
+            form: None,
+            fed: Bytes::new(),
+            at: 0,
+            begun: Vec::new(),
+            is_too_long: false,
+            line: 1,
+            begins: 1,
+            nesting: Nesting::default(),
+            broken: (Bytes::new(), 0),
+            has_recovered: false,
+            is_list: false,
+            is_end: false,
+            unwraps: false,
+            wrapper: None,
+        }
+    }
+
+    pub(super) fn feed(&mut self, piece: Bytes) {
+        let piece = self.decoder.decode(piece, false);
+        self.fed = if self.form.is_none() && self.at < self.fed.len() {
+            [&self.fed[self.at..], &piece].concat().into()
+        } else {
+            piece
+        };
+        self.at = 0;
+    }
+
+    pub(super) fn end(&mut self) {
+        let rest = self.decoder.decode(Bytes::new(), true);
+        if !rest.is_empty() {
+            self.fed = [&self.fed[self.at..], &rest].concat().into();
+            self.at = 0;
+        }
+        self.is_end = true;
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        let rest = &self.fed[self.at..];
+        let rest = if self.form.is_none() { rest.trim_ascii_start() } else { rest };
+        !self.begun.is_empty() || !rest.is_empty() || !self.broken.0.is_empty()
+    }
+
+    pub(super) fn is_in_wrapper(&self) -> bool {
+        self.wrapper.is_some()
+    }
+
+    /// Returns the fields that the last piece inherits from its wrapper.
+    pub(super) fn shared_fields(&self) -> &[(Text, Text)] {
+        if let Some(Wrapper::List(shared)) = &self.wrapper { shared } else { &[] }
+    }
+
+    /// Returns the number of the next line to read.
+    pub(super) fn line(&self) -> usize {
+        self.line
+    }
+
+    pub(super) fn has_recovered(&self) -> bool {
+        self.has_recovered
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_end && !self.has_begun()
+    }
+
+    pub(super) fn next(&mut self) -> Option<Piece> {
+        if let Some(piece) = self.next_of_broken() {
+            return Some(piece);
+        }
+        loop {
+            let piece = match self.form.or_else(|| self.decide_form())? {
+                Form::Lines => return self.next_line(),
+                Form::Objects => self.next_object()?,
+            };
+            if !matches!(self.wrapper, Some(Wrapper::Rest)) {
+                return Some(piece);
+            }
+            // Another wrapper may follow, as in concatenated files.
+            (self.wrapper, self.form) = (None, None);
+            if piece.form == Form::Lines {
+                return Some(piece);
+            }
+            let members = piece.bytes[1..].trim_ascii_start();
+            let bytes = [b"{", members.strip_prefix(b",").unwrap_or(members)].concat().into();
+            if piece.is_cut || wrapper::has_data(&bytes) {
+                return Some(Piece { bytes, ..piece });
+            }
+        }
+    }
+
+    /// Detects how records are delimited. Returns `None` if more input is needed.
+    fn decide_form(&mut self) -> Option<Form> {
+        let text = &self.fed[self.at..];
+        let searched = &text[..text.len().min(READ_BYTES_MAX)];
+        match if self.unwraps { wrapper::opening(searched) } else { Err(NoOpening::Never) } {
+            Ok(opening) => {
+                self.line += memchr::memchr_iter(b'\n', &text[..opening.length]).count();
+                self.at += opening.length;
+                (self.wrapper, self.is_list, self.form) =
+                    (Some(Wrapper::List(opening.shared)), true, Some(Form::Objects));
+            }
+            Err(NoOpening::Yet) if !self.is_end && text.len() < READ_BYTES_MAX => {}
+            Err(NoOpening::Yet | NoOpening::Never) => {
+                self.is_list = text.trim_ascii_start().starts_with(b"[");
+                self.form = Form::of(text, self.manner, self.is_end);
+            }
+        }
+        self.form
+    }
+
+    /// Returns the next non-blank line.
+    fn next_line(&mut self) -> Option<Piece> {
+        loop {
+            let rest = &self.fed[self.at..];
+            let end = memchr::memchr(b'\n', rest);
+            let length = end.unwrap_or(rest.len());
+            let bytes = self.take(length);
+            if end.is_some() {
+                self.at += 1;
+                self.line += 1;
+            } else if !self.is_end || bytes.is_empty() && self.begun.is_empty() && !self.is_too_long {
+                self.keep(&bytes);
+                return None;
+            }
+            let piece = self.whole(bytes, Form::Lines);
+            if piece.is_cut || !piece.bytes.trim_ascii().is_empty() {
+                return Some(piece);
+            }
+        }
+    }
+
+    /// Returns the next object of an array or sequence. Text between objects is returned as lines.
+    fn next_object(&mut self) -> Option<Piece> {
+        if !self.nesting.is_open() {
+            if !self.begun.is_empty() || self.is_too_long {
+                // Continue an unterminated line between two objects.
+                return self.next_line();
+            }
+            self.skip_between();
+            match self.fed.get(self.at) {
+                None => return None,
+                Some(b'{') => {}
+                // The members after the list are read as a separate object.
+                Some(b']') if self.wrapper.is_some() => {
+                    (self.wrapper, self.at) = (Some(Wrapper::Rest), self.at + 1);
+                    self.nesting.resume_object();
+                    self.keep(b"{");
+                }
+                Some(_) => return self.next_line(),
+            }
+        }
+        let mut at = self.at;
+        while let Some(&byte) = self.fed.get(at) {
+            match self.nesting.step(byte) {
+                Step::Inside => at += 1,
+                Step::End => {
+                    let bytes = self.take(at + 1 - self.at);
+                    return Some(self.whole(bytes, Form::Objects));
+                }
+                Step::Broken => return self.break_off(at),
+            }
+            self.line += usize::from(byte == b'\n');
+            // Give up on an oversized multi-line object, so that it does not swallow all following lines.
+            if byte == b'\n' && self.begun.len() + (at - self.at) > READ_BYTES_MAX - LINE_BYTES_MAX {
+                return self.break_off(at);
+            }
+        }
+        if self.is_end {
+            return self.break_off(at);
+        }
+        let bytes = self.take(at - self.at);
+        self.keep(&bytes);
+        None
+    }
+
+    /// Ends a truncated object before `at`. Its lines are reread individually, because some may be complete records.
+    fn break_off(&mut self, at: usize) -> Option<Piece> {
+        (self.nesting, self.has_recovered) = (Nesting::default(), true);
+        let bytes = self.take(at - self.at);
+        let piece = self.whole(bytes, Form::Lines);
+        if piece.is_cut {
+            return Some(piece);
+        }
+        self.broken = (piece.bytes, piece.line);
+        self.next_of_broken()
+    }
+
+    fn next_of_broken(&mut self) -> Option<Piece> {
+        let (rest, number) = &mut self.broken;
+        while !rest.is_empty() {
+            let end = memchr::memchr(b'\n', rest);
+            let (bytes, line) = (rest.slice(..end.unwrap_or(rest.len())), *number);
+            (*rest, *number) = (end.map_or_else(Bytes::new, |end| rest.slice(end + 1..)), line + 1);
+            if !bytes.trim_ascii().is_empty() {
+                return Some(Piece { line, bytes, is_cut: false, form: Form::Lines });
+            }
+        }
+        None
+    }
+
+    /// Skips whitespace and punctuation between objects. Blank lines are not records, and an object may follow them.
+    fn skip_between(&mut self) {
+        // After a truncated object the lines may be plain text, so keep their brackets.
+        let signs: &[u8] = if self.wrapper.is_some() || self.has_recovered && !self.is_list { b"," } else { b",[]" };
+        let is_between = |byte: &&u8| byte.is_ascii_whitespace() || signs.contains(byte);
+        while let Some(byte) = self.fed.get(self.at).filter(is_between) {
+            self.line += usize::from(*byte == b'\n');
+            self.at += 1;
+        }
+        self.begins = self.line;
+    }
+
+    fn take(&mut self, length: usize) -> Bytes {
+        self.at += length;
+        self.fed.slice(self.at - length..self.at)
+    }
+
+    /// Buffers the start of an incomplete record.
+    fn keep(&mut self, bytes: &[u8]) {
+        let room = READ_BYTES_MAX - self.begun.len();
+        self.is_too_long |= bytes.len() > room;
+        self.begun.extend_from_slice(&bytes[..bytes.len().min(room)]);
+    }
+
+    /// Completes the buffered record with `bytes`.
+    fn whole(&mut self, mut bytes: Bytes, form: Form) -> Piece {
+        if !self.begun.is_empty() || bytes.len() > READ_BYTES_MAX {
+            self.keep(&bytes);
+            bytes = mem::take(&mut self.begun).into();
+        }
+        let line = mem::replace(&mut self.begins, self.line);
+        Piece { line, bytes, is_cut: mem::take(&mut self.is_too_long), form }
+    }
+}

@@ -1,0 +1,231 @@
+//! Replica placement: which nodes hold each shard, which of them should lead it, and which replicas should move.
+//!
+//! This module contains only pure functions over maps. It does not execute plans or replicate the shard map.
+
+mod moves;
+mod plan;
+mod rebalance;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use millpond_base::class::Class;
+use millpond_base::id::{Epoch, NodeId, ReplicaId, ShardId};
+use millpond_base::limits;
+use serde::{Deserialize, Serialize};
+
+pub use moves::{MemberState, Move, MoveId, MoveReason, Seat, Wish};
+pub use plan::{Desired, NodeView, Observed, ShardView, plan_moves};
+
+/// The voting replicas of one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    pub shard: ShardId,
+    /// The replica on each node.
+    pub replicas: BTreeMap<NodeId, ReplicaId>,
+}
+
+/// The placement of every shard. Shards are numbered consecutively from 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardMap {
+    /// The version of the map. Epoch 0 is the empty map before the first placement.
+    pub epoch: Epoch,
+    /// One placement per shard, ordered by shard id.
+    pub shards: Vec<Placement>,
+}
+
+/// The error for an invalid shard map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlacementError {
+    /// There are no shards, or more than `SHARDS_MAX`.
+    #[error("the shard count {shards} is not between 1 and {}", limits::SHARDS_MAX)]
+    Shards { shards: usize },
+    /// Shards are not numbered from 0 in order.
+    #[error("{shard} is out of order in the shard map")]
+    OutOfOrder { shard: ShardId },
+    #[error("{shard} has no replica")]
+    Nowhere { shard: ShardId },
+    /// A node or replica id is zero, or a replica id is used twice.
+    #[error("{shard} has replica {replica} on node {node}, but an id is zero or the replica id is already used")]
+    Id { shard: ShardId, node: NodeId, replica: ReplicaId },
+}
+
+impl PlacementError {
+    pub fn class(&self) -> Class {
+        match self {
+            Self::Shards { .. } | Self::OutOfOrder { .. } | Self::Nowhere { .. } | Self::Id { .. } => Class::Refuse,
+        }
+    }
+}
+
+impl ShardMap {
+    pub fn placement(&self, shard: ShardId) -> Option<&Placement> {
+        self.shards.get(usize::try_from(shard.0).ok()?).filter(|placement| placement.shard == shard)
+    }
+
+    pub fn replica(&self, shard: ShardId, node: NodeId) -> Option<ReplicaId> {
+        self.placement(shard)?.replicas.get(&node).copied()
+    }
+
+    /// Returns the preferred leader of each shard, such that leader counts differ by at most one if the placement allows it. Nodes in
+    /// `without` lead nothing, and a shard held only by them has no preferred leader.
+    ///
+    /// First, each shard picks its node with the fewest leaderships so far, breaking ties by lowest id. Then overloaded nodes shed
+    /// leaderships along chains of transfers (augmenting paths).
+    pub fn preferred_leaders(&self, without: &BTreeSet<NodeId>) -> BTreeMap<ShardId, NodeId> {
+        let nodes = self.shards.iter().flat_map(|placement| able(placement, without));
+        let mut leads: BTreeMap<NodeId, usize> = nodes.map(|node| (*node, 0)).collect();
+        let mut preferred = BTreeMap::new();
+        for placement in &self.shards {
+            if let Some(node) = able(placement, without).min_by_key(|node| leads[node]) {
+                *leads.entry(*node).or_default() += 1;
+                preferred.insert(placement.shard, *node);
+            }
+        }
+        // Each round makes the counts more even, so the number of shards bounds the rounds.
+        for _ in 0..self.shards.len() {
+            let uneven = leads.keys().find_map(|from| self.chain(*from, &leads, &preferred));
+            let Some(chain) = uneven else { break };
+            for Transfer { shard, from, to } in chain {
+                preferred.insert(shard, to);
+                *leads.entry(from).or_default() -= 1;
+                *leads.entry(to).or_default() += 1;
+            }
+        }
+        preferred
+    }
+
+    /// Finds the shortest chain of transfers from `from` to a node that leads at least two fewer shards.
+    fn chain(
+        &self,
+        from: NodeId,
+        leads: &BTreeMap<NodeId, usize>,
+        preferred: &BTreeMap<ShardId, NodeId>,
+    ) -> Option<Vec<Transfer>> {
+        let mut reached: BTreeMap<NodeId, Option<Transfer>> = BTreeMap::from([(from, None)]);
+        let mut queue = VecDeque::from([from]);
+        while let Some(node) = queue.pop_front() {
+            if leads[&node] + 2 <= leads[&from] {
+                let mut chain: Vec<Transfer> = Vec::new();
+                let mut at = node;
+                while let Some(step) = reached[&at] {
+                    chain.push(step);
+                    at = step.from;
+                }
+                return Some(chain);
+            }
+            let led = self.shards.iter().filter(|placement| preferred.get(&placement.shard) == Some(&node));
+            let passes = led.flat_map(|placement| placement.replicas.keys().map(|to| (placement.shard, *to)));
+            for (shard, to) in passes.filter(|(_, to)| leads.contains_key(to)) {
+                if let Entry::Vacant(vacant) = reached.entry(to) {
+                    vacant.insert(Some(Transfer { shard, from: node, to }));
+                    queue.push_back(to);
+                }
+            }
+        }
+        None
+    }
+
+    /// Validates a map from outside this module, and returns the first problem found.
+    pub fn check(&self) -> Result<(), PlacementError> {
+        let shards = self.shards.len();
+        if shards == 0 || shards > limits::SHARDS_MAX as usize {
+            return Err(PlacementError::Shards { shards });
+        }
+        let mut taken = BTreeSet::new();
+        for (placement, expected) in self.shards.iter().zip(0..) {
+            let shard = placement.shard;
+            if shard != ShardId(expected) {
+                return Err(PlacementError::OutOfOrder { shard });
+            }
+            if placement.replicas.is_empty() {
+                return Err(PlacementError::Nowhere { shard });
+            }
+            for (&node, &replica) in &placement.replicas {
+                if node == NodeId(0) || replica == ReplicaId(0) || !taken.insert(replica) {
+                    return Err(PlacementError::Id { shard, node, replica });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the highest replica id in the map, or zero if it is empty.
+    pub fn highest_replica(&self) -> ReplicaId {
+        let ids = self.shards.iter().flat_map(|placement| placement.replicas.values());
+        ids.copied().max().unwrap_or_default()
+    }
+}
+
+/// Returns the nodes that may lead a shard.
+fn able<'a>(placement: &'a Placement, without: &'a BTreeSet<NodeId>) -> impl Iterator<Item = &'a NodeId> {
+    placement.replicas.keys().filter(|node| !without.contains(node))
+}
+
+/// An allocator of unique replica ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaIds {
+    highest: ReplicaId,
+}
+
+impl ReplicaIds {
+    /// Creates an allocator that continues after `highest`.
+    pub fn after(highest: ReplicaId) -> Self {
+        Self { highest }
+    }
+
+    /// Returns the highest id allocated so far, or zero if there is none.
+    pub fn highest(&self) -> ReplicaId {
+        self.highest
+    }
+
+    /// Allocates the next id.
+    pub fn draw(&mut self) -> ReplicaId {
+        self.highest = ReplicaId(self.highest.0.checked_add(1).expect("replica ids cannot overflow u64"));
+        self.highest
+    }
+}
+
+/// Places the shards of a new cluster round-robin, so that replica counts per node differ by at most one. Each shard gets `copies`
+/// replicas, or one per node if there are fewer nodes. The result has epoch 1.
+///
+/// # Panics
+/// Panics if there are no nodes, shards or replicas, or more than the limits allow. The configuration is validated beforehand.
+pub fn plan_initial(nodes: &BTreeSet<NodeId>, shards: u32, copies: usize, ids: &mut ReplicaIds) -> ShardMap {
+    assert!(!nodes.is_empty() && nodes.len() <= limits::NODES_MAX && !nodes.contains(&NodeId(0)));
+    assert!((1..=limits::SHARDS_MAX).contains(&shards) && copies > 0);
+    let mut deal = nodes.iter().copied().cycle();
+    let place = |shard| {
+        let hand = deal.by_ref().take(copies.min(nodes.len()));
+        Placement { shard: ShardId(shard), replicas: hand.map(|node| (node, ids.draw())).collect() }
+    };
+    ShardMap { epoch: Epoch(1), shards: (0..shards).map(place).collect() }
+}
+
+/// A planned leadership transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Transfer {
+    pub shard: ShardId,
+    pub from: NodeId,
+    pub to: NodeId,
+}
+
+/// Returns the leadership transfers that rebalance leaders, at most `LEADER_TRANSFERS_MAX` per call.
+///
+/// `observed` holds the current leaders. Only nodes in `ready`, which are live and caught up, receive leaderships. Nodes in `draining` give
+/// up their leaderships and receive none.
+pub fn plan_leaders(
+    map: &ShardMap,
+    observed: &BTreeMap<ShardId, NodeId>,
+    ready: &BTreeSet<NodeId>,
+    draining: &BTreeSet<NodeId>,
+) -> Vec<Transfer> {
+    let transfer = |(shard, to): (ShardId, NodeId)| {
+        let from = *observed.get(&shard)?;
+        (from != to && ready.contains(&to)).then_some(Transfer { shard, from, to })
+    };
+    map.preferred_leaders(draining).into_iter().filter_map(transfer).take(limits::LEADER_TRANSFERS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests;

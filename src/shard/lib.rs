@@ -1,0 +1,429 @@
+//! The replicated state of one shard. Applying an entry assigns offsets, skips duplicate parts, enforces stream limits, keeps records in
+//! the head until their segment is registered, and drops expired records.
+//!
+//! The state is a pure function of the entries: two replicas at the same applied index produce byte-identical snapshots. The only clock is
+//! shard time, which the leader stamps into each entry and which never decreases. This module has no knowledge of Raft or disks.
+
+mod command;
+mod error;
+mod fetched;
+mod head;
+mod keys;
+pub mod lifecycle;
+mod merge;
+mod seal;
+mod streams;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keys::{Keys, Remembered};
+use millpond_base::entry::{Position, ShardSnapshot};
+use millpond_base::id::{Index, Key, Offset, ShardId, Term};
+use millpond_base::limits;
+use millpond_base::mutant;
+use millpond_block::l0::L0;
+use millpond_block::rows::Stream;
+use serde::{Deserialize, Serialize};
+use streams::Streams;
+
+pub use command::{Command, SubBatch};
+pub use error::ShardError;
+pub use fetched::prove_fetched;
+pub use head::{HeadBatch, HeadView, Taken};
+pub use merge::merge;
+pub use seal::{Proof, SealJob, SealedBlock};
+
+/// Limits on a shard's state. They must be equal on all replicas, or the replicas diverge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardOptions {
+    /// The maximum number of idempotency keys, counting each part of a request. The oldest are evicted first.
+    pub keys: usize,
+    /// How long an idempotency key is kept, in milliseconds of shard time.
+    pub key_life: u64,
+    /// The maximum number of active streams per tenant.
+    pub streams_per_tenant: usize,
+    /// A stream that is idle for this many milliseconds is evicted if its tenant reaches the stream limit.
+    pub stream_life: u64,
+}
+
+impl Default for ShardOptions {
+    fn default() -> Self {
+        let milliseconds =
+            |life: std::time::Duration| u64::try_from(life.as_millis()).expect("the limits are a few hours");
+        Self {
+            keys: limits::KEYS_PER_SHARD_MAX,
+            key_life: milliseconds(limits::KEY_LIFE),
+            streams_per_tenant: limits::STREAMS_PER_TENANT_MAX,
+            stream_life: milliseconds(limits::STREAM_LIFE),
+        }
+    }
+}
+
+/// The result of applying one entry to a shard.
+#[derive(Clone, Debug)]
+pub enum Applied {
+    /// A batch was applied. Has one result per sub-batch, in order.
+    Batch(Vec<Verdict>),
+    /// The head was cut. Everything through this entry must be written as a segment and a snapshot.
+    Seal(Arc<SealJob>),
+    /// A drop command was applied, whether or not it dropped anything.
+    Dropped,
+    /// A leader's empty first entry, or an eviction of idempotency keys.
+    Nothing,
+    /// The payload is not a valid command. Every replica skips it in the same way.
+    Malformed,
+}
+
+/// The result of one sub-batch, with the key and part that identify it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdict {
+    /// The request's idempotency key.
+    pub key: Key,
+    /// The number of the request's part within this shard.
+    pub part: u32,
+    pub outcome: Outcome,
+}
+
+/// Whether a sub-batch was stored, and if not, why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The records were added to the head.
+    Stored {
+        first: Offset,
+        /// The number of records. Their offsets are contiguous.
+        rows: u32,
+    },
+    /// The part is a duplicate and was not stored again.
+    Known {
+        /// The first offset of the original.
+        first: Offset,
+    },
+    /// The key was already used with a different request body.
+    Conflict,
+    /// The preceding part is unknown, so the whole request must be resent.
+    Gap,
+    /// The part would exceed the tenant's stream limit and was refused entirely.
+    TooManyStreams,
+    /// The bytes are not a valid batch.
+    Malformed,
+    /// The records were stored, except those of streams over the tenant's limit.
+    StoredInPart {
+        first: Offset,
+        /// The number of records stored.
+        rows: u32,
+        refused: Refused,
+    },
+    /// The part is a duplicate of one that was partially stored, and was not stored again.
+    KnownInPart {
+        /// The first offset of the original.
+        first: Offset,
+    },
+}
+
+/// The streams and records of a part that were refused because of the stream limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refused {
+    pub streams: u32,
+    pub rows: u32,
+    /// The indexes in the batch of the first few refused streams.
+    pub named: [Option<u32>; limits::REFUSALS_NAMED_MAX],
+}
+
+impl Refused {
+    /// Describes the records of `batch` that are missing from `kept`. `keep` has one flag per stream.
+    fn of(batch: &L0, kept: &L0, keep: &[bool]) -> Self {
+        let mut refused = (0_u32..).zip(keep).filter(|(_, kept)| !**kept).map(|(stream, _)| stream);
+        let named = std::array::from_fn(|_| refused.next());
+        let streams = keep.iter().fold(0, |streams, kept| streams + u32::from(!*kept));
+        Self { streams, rows: batch.len() - kept.len(), named }
+    }
+}
+
+/// A flag in an idempotency key's offset that marks a partially stored part. Real offsets never reach this bit.
+const IN_PART: u64 = 1 << 63;
+
+/// Checks that retention has dropped only records that a seal has cut, and that seals have cut only existing records.
+fn assert_offsets_ordered(shard: ShardId, first: Offset, cut: Offset, next: Offset) {
+    if mutant!(OffsetsReused) {
+        return;
+    }
+    assert!(first <= cut, "{shard}: retention dropped up to offset {first}, but seals cut only up to {cut}");
+    assert!(cut <= next, "{shard}: seals cut up to offset {cut}, but the next offset is {next}");
+}
+
+/// The state of one shard on one replica.
+#[derive(Clone, Debug)]
+pub struct Shard {
+    id: ShardId,
+    options: ShardOptions,
+    applied: Position,
+    /// Retention has dropped every record below this offset.
+    first_offset: Offset,
+    /// The offset at which the last seal cut the head. Records below it are in a segment or are being written to one.
+    cut_offset: Offset,
+    next_offset: Offset,
+    /// Shard time, in milliseconds since the Unix epoch.
+    time: u64,
+    keys: Keys,
+    streams: Streams,
+    head: head::Head,
+}
+
+impl Shard {
+    /// Creates an empty shard.
+    pub fn new(id: ShardId, options: ShardOptions) -> Self {
+        Self {
+            id,
+            options,
+            applied: Position::default(),
+            first_offset: Offset(0),
+            cut_offset: Offset(0),
+            next_offset: Offset(0),
+            time: 0,
+            keys: Keys::default(),
+            streams: Streams::default(),
+            head: head::Head::default(),
+        }
+    }
+
+    /// Restores a shard from a snapshot, with an empty head.
+    pub fn restore(snapshot: &ShardSnapshot, options: ShardOptions) -> Result<Self, ShardError> {
+        let ordered = snapshot.first_offset <= snapshot.next_offset || mutant!(OffsetsReused);
+        if !ordered || snapshot.next_offset.0 >= IN_PART / 2 {
+            return Err(ShardError::Snapshot { part: "offsets" });
+        }
+        Ok(Self {
+            id: snapshot.shard,
+            options,
+            applied: snapshot.position,
+            first_offset: snapshot.first_offset,
+            cut_offset: snapshot.next_offset,
+            next_offset: match snapshot.segments.last() {
+                Some(newest) if mutant!(OffsetsReused) => newest.to,
+                Some(_) | None => snapshot.next_offset,
+            },
+            time: snapshot.time,
+            keys: Keys::decode(&snapshot.keys)?,
+            streams: Streams::decode(&snapshot.streams)?,
+            head: head::Head::default(),
+        })
+    }
+
+    /// Applies an entry. Indexes must increase, but may have gaps.
+    ///
+    /// # Errors
+    /// Fails, without changing the state, if the entry is out of order or its command tag is unknown. The replica must then stop.
+    pub fn apply(&mut self, index: Index, term: Term, payload: &Bytes) -> Result<Applied, ShardError> {
+        if index <= self.applied.index || term < self.applied.term {
+            return Err(ShardError::OutOfOrder { shard: self.id, applied: self.applied, index, term });
+        }
+        Command::check_tag(payload)?;
+        if mutant!(KeysForgottenByTerm) && term > self.applied.term {
+            self.keys = Keys::default();
+        }
+        self.applied = Position { index, term };
+        if payload.is_empty() {
+            return Ok(Applied::Nothing);
+        }
+        let Ok(command) = Command::decode(payload) else { return Ok(Applied::Malformed) };
+        let applied = self.apply_command(index, command);
+        assert_offsets_ordered(self.id, self.first_offset, self.cut_offset, self.next_offset);
+        Ok(applied)
+    }
+
+    fn apply_command(&mut self, index: Index, command: Command) -> Applied {
+        match command {
+            Command::Batch { stamp, subs, in_part } => {
+                self.advance_time(stamp);
+                Applied::Batch(subs.iter().map(|sub| self.apply_sub_batch(index, sub, in_part)).collect())
+            }
+            Command::Forget { stamp, keep } => {
+                self.advance_time(stamp);
+                self.keys.keep(usize::try_from(keep).unwrap_or(usize::MAX));
+                Applied::Nothing
+            }
+            Command::Seal { stamp, hold, merge } => {
+                self.advance_time(stamp);
+                Applied::Seal(Arc::new(self.cut(hold, merge)))
+            }
+            Command::Drop { stamp, below } => {
+                self.advance_time(stamp);
+                self.drop_below(below);
+                Applied::Dropped
+            }
+        }
+    }
+
+    /// Drops the records below an offset, if a seal has cut them. This does not depend on whether their segment is registered yet, so
+    /// replicas that finish sealing at different times still agree. The first offset never decreases.
+    fn drop_below(&mut self, below: Offset) {
+        if below <= self.cut_offset {
+            self.first_offset = self.first_offset.max(below);
+        }
+    }
+
+    fn advance_time(&mut self, stamp: u64) {
+        self.time = self.time.max(stamp);
+        self.keys.forget_before(self.time.saturating_sub(self.options.key_life));
+    }
+
+    fn apply_sub_batch(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> Verdict {
+        let outcome = self.judge(index, sub, in_part);
+        Verdict { key: sub.key, part: sub.part, outcome }
+    }
+
+    fn judge(&mut self, index: Index, sub: &SubBatch, in_part: bool) -> Outcome {
+        if self.keys.body(sub.key).is_some_and(|body| body != sub.body) {
+            return Outcome::Conflict;
+        }
+        let part = if mutant!(KeyWithoutPart) { 0 } else { sub.part };
+        if let Some(known) = self.keys.get(sub.key, part) {
+            let first = Offset(known.first & !IN_PART);
+            return if known.first & IN_PART == 0 { Outcome::Known { first } } else { Outcome::KnownInPart { first } };
+        }
+        if sub.part > 0 && self.keys.get(sub.key, sub.part - 1).is_none() {
+            return Outcome::Gap;
+        }
+        let Ok(l0) = L0::open(sub.batch.clone()) else { return Outcome::Malformed };
+        let own = sub.streams_max.map_or(usize::MAX, |most| most as usize);
+        let options = ShardOptions { streams_per_tenant: self.options.streams_per_tenant.min(own), ..self.options };
+        if sub.restored || self.streams.admit(l0.streams(), self.time, &options) {
+            let (first, rows) = self.store(index, sub, l0, 0);
+            return Outcome::Stored { first, rows };
+        }
+        let keep = if in_part { self.streams.admit_each(l0.streams(), self.time, &options) } else { Vec::new() };
+        if !keep.contains(&true) {
+            return Outcome::TooManyStreams;
+        }
+        let Ok(kept) = l0.only(&keep) else { return Outcome::Malformed };
+        let refused = Refused::of(&l0, &kept, &keep);
+        let (first, rows) = self.store(index, sub, kept, IN_PART);
+        Outcome::StoredInPart { first, rows, refused }
+    }
+
+    /// Adds a part's records to the head and records its idempotency key. Returns the first offset and the number of records.
+    fn store(&mut self, index: Index, sub: &SubBatch, l0: L0, mark: u64) -> (Offset, u32) {
+        let (first, rows) = (self.next_offset, l0.len());
+        self.next_offset = Offset(first.0 + u64::from(rows));
+        assert!(self.next_offset.0 < IN_PART, "{}: offset {first} would overlap the partial-store flag", self.id);
+        let SubBatch { key, body, part, .. } = *sub;
+        let remembered = Remembered { key, body, part, first: first.0 | mark, time: self.time };
+        self.keys.remember(&remembered, self.options.keys);
+        let known = self.streams.known(l0.streams());
+        self.head.push(HeadBatch::new(first, index, self.time, l0.share_streams(known)));
+        (first, rows)
+    }
+
+    /// Cuts the head. The compaction is skipped if retention has dropped part of its range since it was proposed, because its output would
+    /// bring those records back.
+    fn cut(&mut self, hold: Index, merge: Option<(Offset, Offset)>) -> SealJob {
+        let merge = merge.filter(|(from, to)| *from >= self.first_offset && *to < self.cut_offset);
+        let batches = self.head.cut();
+        let start = batches.iter().next().map_or(self.next_offset, |batch| batch.base());
+        let end = batches.iter().last().map_or(self.next_offset, |batch| batch.end());
+        let follows = start == self.cut_offset || mutant!(SealCutElsewhere) || mutant!(OffsetsReused);
+        assert!(
+            follows,
+            "{}: a seal starts at offset {start}, but the previous one ended at {}",
+            self.id, self.cut_offset
+        );
+        assert_eq!(end, self.next_offset, "{}: a seal does not reach the end of the head", self.id);
+        self.cut_offset = self.next_offset;
+        SealJob {
+            hold,
+            merge,
+            shard: self.id,
+            position: self.applied,
+            first_offset: self.first_offset,
+            next_offset: self.next_offset,
+            time: self.time,
+            keys: self.keys.capture(),
+            streams: self.streams.clone(),
+            batches,
+        }
+    }
+
+    /// Returns equal streams that share the shard's label sets where possible, so that long-lived copies use no extra memory.
+    pub fn known(&self, streams: &[Stream]) -> Vec<Stream> {
+        self.streams.known(streams)
+    }
+
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> Index {
+        self.applied.index
+    }
+
+    /// Returns the term of the last applied entry.
+    pub fn applied_term(&self) -> Term {
+        self.applied.term
+    }
+
+    /// Returns the lowest offset that retention has not dropped.
+    pub fn first_offset(&self) -> Offset {
+        self.first_offset
+    }
+
+    /// Returns the offset of the next record to be stored.
+    pub fn next_offset(&self) -> Offset {
+        self.next_offset
+    }
+
+    /// Returns shard time, in milliseconds since the Unix epoch.
+    pub fn shard_time(&self) -> u64 {
+        self.time
+    }
+
+    /// Returns the size of the head, including batches that are being sealed.
+    pub fn head(&self) -> Taken {
+        self.head.all()
+    }
+
+    /// Returns the size of the batches that no seal has cut yet.
+    pub fn unsealed(&self) -> Taken {
+        self.head.of_unsealed()
+    }
+
+    /// Returns the last entry whose payload the head no longer references. The Raft log may evict it from memory.
+    pub fn joined(&self) -> Index {
+        self.head.joined()
+    }
+
+    /// Returns the shard time of the oldest batch that no seal has cut yet, in milliseconds since the Unix epoch.
+    pub fn unsealed_since(&self) -> Option<u64> {
+        self.head.unsealed_since()
+    }
+
+    /// Returns the age of the oldest batch that no seal has cut yet, in milliseconds of shard time, or 0 if there is none.
+    pub fn head_age(&self) -> u64 {
+        self.unsealed_since().map_or(0, |since| self.time.saturating_sub(since))
+    }
+
+    /// Returns the memory use of the idempotency keys, in bytes.
+    pub fn keys_memory(&self) -> u64 {
+        self.keys.memory()
+    }
+
+    /// Returns the number of idempotency keys, counting each part.
+    pub fn keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns an immutable view of the head.
+    pub fn view(&self) -> HeadView {
+        self.head.view()
+    }
+
+    /// Removes the batches through this seal entry from the head. Call it once their segment is registered.
+    pub fn sealed(&mut self, through: Index) {
+        assert!(through <= self.applied.index, "{}: the seal at entry {through} was never applied", self.id);
+        self.head.sealed(through);
+    }
+}
+
+#[cfg(test)]
+mod tests;
