@@ -21,11 +21,11 @@ use millpond::limits;
 use millpond::transfer::Purpose;
 use millpond::transfer::repair::{Offer, Wanted, find};
 use millpond::transfer::wire::{ChunkRequest, Manifest as SnapshotManifest, ManifestRequest, Refusal};
+use millpond_api::backup::{BackupReport, Counts};
 use ractor::concurrency::oneshot;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::report::{BackupReport, Counts};
 use super::store::{Store, StoreError};
 use super::{kept, seal};
 use crate::env::Lane;

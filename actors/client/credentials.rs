@@ -1,20 +1,18 @@
-//! What a client shows to nodes, and whom it believes.
+//! A client's credentials and trusted CAs.
 
 use std::sync::Arc;
 
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue, InvalidHeaderValue};
-use rustls::ClientConfig;
+use rustls::crypto::aws_lc_rs;
+use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, handshake::client::Response};
 use tokio_tungstenite::{Connector, MaybeTlsStream, WebSocketStream, connect_async_tls_with_config};
 
-use crate::tls;
-
-/// Says whose records are meant.
 const TENANT_HEADER: HeaderName = HeaderName::from_static("x-scope-orgid");
 
-/// What a client shows, and whom it believes. By default nothing, and nobody.
+/// A TLS configuration, and the headers for a token and tenants. The default has no credentials and trusts no CA.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,
@@ -23,20 +21,19 @@ pub struct Credentials {
 
 impl Default for Credentials {
     fn default() -> Self {
-        Self::new(tls::client_config_of_nobody())
+        let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+        let builder =
+            builder.with_safe_default_protocol_versions().expect("the provider supports the default TLS versions");
+        Self::new(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
     }
 }
 
 impl Credentials {
-    /// Of a client that speaks TLS so.
     pub fn new(tls: ClientConfig) -> Self {
         Self { tls: Arc::new(tls), headers: Vec::new() }
     }
 
-    /// The same with a token.
-    ///
-    /// # Errors
-    /// Where it has letters that no token has.
+    /// Adds a bearer token. Fails if it has characters that are invalid in a header.
     pub fn token(mut self, token: &str) -> Result<Self, InvalidHeaderValue> {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}"))?;
         value.set_sensitive(true);
@@ -44,10 +41,7 @@ impl Credentials {
         Ok(self)
     }
 
-    /// The same for the records of some tenants, as `a|b`.
-    ///
-    /// # Errors
-    /// Where a name has letters that no tenant has.
+    /// Selects one or more tenants, written as `a|b`. Fails on characters that are invalid in a header.
     pub fn tenant(mut self, tenant: &str) -> Result<Self, InvalidHeaderValue> {
         self.headers.push((TENANT_HEADER, HeaderValue::from_str(tenant)?));
         Ok(self)
@@ -61,10 +55,7 @@ impl Credentials {
         &self.headers
     }
 
-    /// Opens a WebSocket.
-    ///
-    /// # Errors
-    /// The node is not reached, or refuses.
+    /// Opens a WebSocket with these credentials.
     pub async fn socket(&self, url: &str) -> Result<(WebSocketStream<MaybeTlsStream<TcpStream>>, Response), Error> {
         let mut request = url.into_client_request()?;
         request.headers_mut().extend(self.headers.iter().cloned());

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use millpond::config::Limits;
 use millpond::limits;
+use millpond_api::status::{Fill, Mark};
 
-use crate::board::{Board, Fill, Mark};
+use crate::board::Board;
 use crate::env::{Env, Lane};
 use crate::supervision::{Actor, ActorError, Own};
 

@@ -7,13 +7,13 @@ use millpond::cluster::{Applied, Command, Member, cluster_id};
 use millpond::id::{Index, ReplicaId, StoreId};
 use millpond::limits::LINK_NEWS_LINGER;
 use millpond::storage::disk::{Disk, DiskFile, OpenMode};
+use millpond_api::tree::ActorState;
 
 use super::*;
 use crate::clock::Clock;
 use crate::env::knobs::Knobs;
 use crate::env::{Blocking, End, Halt, Lane, PeerLink, Random};
 use crate::supervision::{ActorRecord, Restart, Root, SupervisorActor, TreeHandle, TreeIdentity, spawn_root};
-use crate::tree::ActorState;
 
 /// Returns the state of a single-node cluster.
 pub(crate) fn formed(node: NodeId) -> Cluster {

@@ -1,4 +1,4 @@
-//! One connection of syslog, GELF, JSON lines or Fluent forward, from its first message to its end. It does not know sockets or who may send.
+//! Serves one connection of syslog, GELF, JSON lines or Fluent forward. The caller sets up the socket and authenticates the client.
 
 use futures_util::FutureExt as _;
 use millpond::limits;
@@ -8,24 +8,22 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::http::intake::Refused;
+use super::chunks::{self, Spooling, Stored};
+use super::error::RequestError;
 use super::inbox::{Batch, Flush, Inbox};
 use super::relay::{Relay, Resent};
-use super::spool::{self, Spooling, Stored};
 
-/// Stores what comes until the sender ends or `closing` does. What was read by then is stored too.
-///
-/// # Errors
-/// Why the connection is closed before that.
+/// Stores messages until the sender disconnects or `closing` completes, including all that were read by then. Returns an error if the
+/// connection must be closed early.
 pub async fn serve(
     relay: &Relay,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     closing: impl Future<Output = ()>,
-) -> Result<(), Refused> {
+) -> Result<(), RequestError> {
     let mut connection = Connection { relay, stream, inbox: relay.inbox(), spooling: None, acknowledges: true };
     let (mut piece, mut closing) = (vec![0; limits::STREAM_READ_BYTES], std::pin::pin!(closing));
     loop {
-        // What is there already joins the batch. Before any wait the batch is stored.
+        // Bytes that are already available join the batch. The batch is stored before waiting for more.
         let mut read = connection.stream.read(&mut piece).now_or_never();
         connection.deliver(if read.is_none() { Flush::Whole } else { Flush::Full }).await?;
         if read.is_none() {
@@ -46,7 +44,7 @@ pub async fn serve(
                 () = sleep(limits::BODY_IDLE_TIMEOUT), if holds_much => None,
             };
         }
-        // Many senders end without the goodbye of TLS, so an error is an end like any other.
+        // Many senders disconnect without a TLS close_notify, so treat an error as the end of the stream.
         let Some(Ok(bytes @ 1..)) = read else { break };
         connection.inbox.feed(&piece[..bytes]).await.map_err(|error| relay.failed(error.into()))?;
         if bytes == piece.len() {
@@ -55,7 +53,7 @@ pub async fn serve(
     }
     connection.deliver(Flush::Ended).await?;
     if connection.spooling.is_some() {
-        return Err(relay.failed(damaged("it ends within a message")));
+        return Err(relay.failed(damaged("the stream ends within a message")));
     }
     match connection.inbox.rest() {
         Some(rest) => relay.store(rest, 1, Resent::Never).await.map(drop),
@@ -63,7 +61,7 @@ pub async fn serve(
     }
 }
 
-fn damaged(what: &str) -> Refused {
+fn damaged(what: &str) -> RequestError {
     ProtocolError::Damaged { encoding: "Fluent forward", what: what.to_owned() }.into()
 }
 
@@ -78,8 +76,8 @@ struct Connection<'r, S> {
 }
 
 impl<S: AsyncWrite + Unpin> Connection<'_, S> {
-    /// Stores all that is ready.
-    async fn deliver(&mut self, flush: Flush) -> Result<(), Refused> {
+    /// Stores all batches that are ready.
+    async fn deliver(&mut self, flush: Flush) -> Result<(), RequestError> {
         let relay = self.relay;
         loop {
             if let Some(mut spooling) = self.spooling.take() {
@@ -101,10 +99,10 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), Refused> {
+    async fn store(&mut self, Batch { body, messages, handling }: Batch) -> Result<(), RequestError> {
         let stored = match handling {
             Handling::Batched => {
-                // A failure was counted and logged. To close the connection would lose what follows it as well.
+                // The relay has counted and logged any error. Closing the connection would also lose the messages that follow.
                 drop(self.relay.store(body, messages, Resent::Never).await);
                 return Ok(());
             }
@@ -112,23 +110,23 @@ impl<S: AsyncWrite + Unpin> Connection<'_, S> {
                 let resent = Resent::Chunk { hash: xxh3_128(&body), piece: 0 };
                 Stored { ack: Some(ack), is_complete: self.relay.store(body, messages, resent).await?.is_complete() }
             }
-            Handling::InPieces => spool::store(self.relay, body).await?,
+            Handling::InPieces => chunks::store(self.relay, body).await?,
         };
         self.answer(stored).await
     }
 
     /// Acknowledges a chunk only if it is complete. Otherwise our side of the connection is closed: some senders wait forever for an
     /// acknowledgement, and all of them resend after that. What they have sent meanwhile is still read and stored.
-    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), Refused> {
+    async fn answer(&mut self, Stored { ack, is_complete }: Stored) -> Result<(), RequestError> {
         let Some(ack) = ack.filter(|_| self.acknowledges) else { return Ok(()) };
         let is_complete = is_complete || millpond::mutant!(DroppedRecordAcknowledged);
         self.acknowledges = is_complete;
         let answer =
             async { if is_complete { say(&mut self.stream, &ack).await } else { self.stream.shutdown().await } };
-        // A sender that has left sends the chunk again, so an error of the socket is none of ours.
+        // Ignore socket errors: a sender that has disconnected will resend the chunk.
         match timeout(limits::BODY_IDLE_TIMEOUT, answer).await {
             Ok(_) => Ok(()),
-            Err(_) => Err(self.relay.failed(damaged("its sender reads no acknowledgement"))),
+            Err(_) => Err(self.relay.failed(damaged("the sender is not reading acknowledgements"))),
         }
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use millpond::id::Incarnation;
+use millpond_api::tree::ActorState;
 use ractor::{ActorCell, SpawnErr, SupervisionEvent};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -19,7 +20,6 @@ use super::actor::{Actor, ActorError, Shell};
 use super::budget::{Budget, Decision, GiveUp, Restart};
 use super::record::ActorRecord;
 use super::seat::{Address, Own};
-use crate::tree::ActorState;
 
 /// How long a stopping supervisor waits for each child.
 const STOP_WAIT: Duration = Duration::from_secs(5);

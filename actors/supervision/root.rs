@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use millpond_api::tree::ActorState;
 use ractor::{ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
 
 use super::actor::{Actor, ActorError, Shell};
 use super::record::ActorRecord;
 use super::seat::Address;
-use crate::tree::ActorState;
 
 /// The way that a root actor exited.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use millpond_base::entry::SegmentMeta;
 use millpond_base::id::{Index, Offset};
 use millpond_base::mutant;
 
-use crate::{limits, merging, retention};
+use millpond_base::{limits, merging, retention};
 
 /// Settings that are fixed while a replica runs.
 #[derive(Clone, Debug)]

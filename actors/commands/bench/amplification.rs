@@ -1,8 +1,8 @@
 //! Measures write amplification: a byte is written once when it is sealed and again by each compaction.
 
 use anyhow::{Context as _, Result, ensure};
-use millpond_actors::client::http::Client;
-use millpond_actors::client::local::LocalCluster;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_client::http::Client;
 
 use super::Report;
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use millpond::reader::{Entry, Reader, Refused};
 use millpond::time::{DateEvidence, DateOrder};
-use millpond_actors::client::input;
+use millpond_client::input;
 
 /// Size and time limits for buffering the records of a pipe.
 const HELD_BYTES_MAX: usize = 32 << 20;

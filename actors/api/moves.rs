@@ -1,0 +1,103 @@
+//! Replica moves and transfers, as `/api/v1/nodes`, `/api/v1/rebalance` and `/api/v1/live` report them.
+
+use millpond_base::id::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// A replica move in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveReport {
+    pub id: u64,
+    /// The Raft group, such as `shard-3` or `metadata`.
+    pub shard: String,
+    /// The node that loses a replica.
+    pub from: Option<NodeId>,
+    /// The node that gains a replica.
+    pub to: Option<NodeId>,
+    /// The reason for the move.
+    pub why: String,
+    /// The progress as text, as reported by the leader of the metadata group.
+    pub stage: String,
+    /// Like `stage`, but machine-readable. `None` if the leader did not report it.
+    #[serde(default)]
+    pub step: Option<Stage>,
+    /// The progress of the snapshot transfer, if one is running.
+    #[serde(default)]
+    pub copy: Option<CopyReport>,
+}
+
+/// A replica move that the planner proposes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WishReport {
+    /// The Raft group, such as `shard-3` or `metadata`.
+    pub shard: String,
+    /// The node that would lose a replica.
+    pub from: Option<NodeId>,
+    /// The node that would gain a replica.
+    pub to: Option<NodeId>,
+    /// The reason for the move.
+    pub why: String,
+}
+
+/// The progress of a move.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// The group has no known leader.
+    WaitsForLeader,
+    /// The new replica is not yet a follower.
+    Starting,
+    /// The new replica is receiving a snapshot.
+    Copying,
+    /// The new replica is receiving Raft log entries.
+    CatchingUp {
+        /// The highest index that the new replica has persisted.
+        matched: u64,
+        /// The leader's commit index.
+        committed: u64,
+    },
+    /// The Raft membership change is in progress.
+    ChangingMembers,
+    /// The end of the move is being committed to the metadata group.
+    Ending,
+}
+
+impl std::fmt::Display for Stage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::WaitsForLeader => f.write_str("waiting for a leader"),
+            Self::Starting => f.write_str("starting"),
+            Self::Copying => f.write_str("copying a snapshot"),
+            Self::CatchingUp { matched, committed } => write!(f, "catching up, entry {matched} of {committed}"),
+            Self::ChangingMembers => f.write_str("changing members"),
+            Self::Ending => f.write_str("ending"),
+        }
+    }
+}
+
+/// The content of a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CopyKind {
+    /// A snapshot with its segments.
+    Snapshot,
+    /// A replacement for a corrupt file.
+    Repair,
+}
+
+/// A transfer in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyReport {
+    /// The Raft group, such as `shard-3` or `metadata`.
+    pub shard: String,
+    pub kind: CopyKind,
+    /// The source node. `None` while the transfer waits for capacity or for a response.
+    pub source: Option<NodeId>,
+    /// Bytes received so far.
+    pub bytes: u64,
+    /// The total size, or 0 until the source has reported it.
+    pub total_bytes: u64,
+    /// The rate over the last few seconds.
+    pub bytes_per_second: u64,
+    /// Seconds since the last byte arrived.
+    pub idle_seconds: u64,
+}

@@ -1,0 +1,178 @@
+//! `/api/v1/node`, `/api/v1/nodes` and `/livez`: a node, and the cluster as that node sees it.
+
+use std::time::Duration;
+
+use millpond_base::id::{Boot, Level, NodeId};
+use millpond_base::limits;
+use serde::{Deserialize, Serialize};
+
+use crate::moves::MoveReport;
+
+/// The response to `GET /api/v1/node`. Data directory ids and cluster ids are 32 hexadecimal digits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    pub node: NodeId,
+    pub name: String,
+    pub version: String,
+    /// The id of its data directory.
+    pub store: String,
+    /// Identifies this run of the process.
+    pub boot: Boot,
+    /// The address for peers.
+    pub address: String,
+    /// The address for clients.
+    pub http: String,
+    /// Empty if it has no zone.
+    pub zone: String,
+    /// The id of its cluster.
+    pub cluster: Option<String>,
+    /// `forming` while it waits for its peers, `outside` if a cluster exists that does not list its data directory as a member, or
+    /// `member`.
+    pub phase: String,
+    /// Explains what the node is waiting for, and the operator's next step.
+    pub waits: Option<String>,
+    /// `active`, `draining` or `removed`, once the node has learned that it is a member.
+    pub state: Option<String>,
+}
+
+/// The details that a cluster needs to add a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applicant {
+    pub node: NodeId,
+    /// The id of its data directory.
+    pub store: String,
+    /// The address for peers.
+    pub address: String,
+    /// Empty if it has no zone.
+    pub zone: String,
+    /// Explains what the node is waiting for.
+    pub waits: Option<String>,
+}
+
+/// The response to `GET /livez?format=json`, which needs no authentication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "membership", rename_all = "kebab-case")]
+pub enum Membership {
+    /// The node belongs to no cluster.
+    None(Applicant),
+    /// The node belongs to a cluster, but has not yet applied the entry that adds it.
+    Joining,
+    Member,
+}
+
+impl NodeReport {
+    /// Returns the details that a cluster needs to add this node.
+    pub fn applicant(self) -> Applicant {
+        let Self { node, store, address, zone, waits, .. } = self;
+        Applicant { node, store, address, zone, waits }
+    }
+
+    /// Returns the part that may be shown without authentication.
+    pub fn membership(self) -> Membership {
+        match (&self.cluster, &self.state) {
+            (None, _) => Membership::None(self.applicant()),
+            (Some(_), None) => Membership::Joining,
+            (Some(_), Some(_)) => Membership::Member,
+        }
+    }
+}
+
+/// The response to `GET /api/v1/nodes`: the cluster as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterReport {
+    /// The node that responded.
+    pub seen_from: NodeId,
+    /// The cluster id, or `None` until the cluster has formed.
+    pub cluster: Option<String>,
+    /// The version of the shard map.
+    pub epoch: u64,
+    /// The replication factor.
+    pub copies: u32,
+    /// All nodes, including removed ones.
+    pub nodes: Vec<MemberReport>,
+    /// The moves in progress.
+    pub moves: Vec<MoveReport>,
+    #[serde(default)]
+    pub upgrade: UpgradeReport,
+}
+
+/// The progress of a rolling upgrade. Builds without cluster versions omit it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeReport {
+    /// The cluster version, which determines the formats that nodes may write and send.
+    pub level: Level,
+    /// The newest cluster version that the responding node supports.
+    pub newest: Level,
+    /// One message for each node that blocks finishing the upgrade.
+    pub waits: Vec<String>,
+}
+
+impl UpgradeReport {
+    /// Describes the next step of an unfinished upgrade, or returns `None` if there is none.
+    pub fn unfinished(&self) -> Option<String> {
+        let Self { level, newest, waits } = self;
+        let next = if waits.is_empty() {
+            "run `millpond upgrade finish`, after which no node can be downgraded".to_owned()
+        } else {
+            waits.join(", ")
+        };
+        (level < newest).then(|| format!("cluster version {level} of {newest}: {next}"))
+    }
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberReport {
+    pub node: NodeId,
+    /// Present if the responding node's configuration lists this node.
+    pub name: Option<String>,
+    /// `active`, `draining` or `removed`.
+    pub state: String,
+    /// Empty if it has no zone.
+    pub zone: String,
+    /// The address for peers.
+    pub address: String,
+    /// The URL for clients, if known.
+    pub url: Option<String>,
+    /// The id of its data directory.
+    pub store: String,
+    /// The number of voting shard replicas on it.
+    pub replicas: usize,
+    /// The number of its replicas that were lost with its data directory and have not been moved yet.
+    pub lost: usize,
+    /// The number of replicas that are moving to it.
+    pub joining: usize,
+    /// The number of shards that it leads.
+    pub leads: usize,
+    /// True if it is a voter of the metadata group, false if it is a learner.
+    pub votes: bool,
+    /// The responding node's link to it: `self`, `connected`, `connecting`, `suspected`, `refused` or `none`.
+    pub link: String,
+    /// The reason why the link is not connected.
+    pub reason: Option<String>,
+    /// Its clock skew relative to the other nodes, in milliseconds. Negative if it is behind.
+    #[serde(default)]
+    pub clock_ahead_ms: i64,
+    /// The id of the empty data directory that it restarted with. The node waits until an operator replaces `store` with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_store: Option<String>,
+}
+
+impl MemberReport {
+    /// Returns a warning if the node's clock skew is too large.
+    pub fn clock_trouble(&self) -> Option<String> {
+        let off = Duration::from_millis(self.clock_ahead_ms.unsigned_abs());
+        let side = if self.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
+        (off >= limits::CLOCK_TROUBLE).then(|| {
+            format!(
+                "its clock is {} s {side} the other nodes; correct it and keep it synchronized with NTP",
+                off.as_secs()
+            )
+        })
+    }
+
+    /// Returns true if removing the node would lose no replica.
+    pub fn is_empty(&self) -> bool {
+        self.replicas == 0 && self.lost == 0 && self.joining == 0 && !self.votes
+    }
+}

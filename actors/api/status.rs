@@ -1,0 +1,93 @@
+//! `/api/v1/status`: a summary of one node.
+
+use millpond_base::id::{Boot, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::backup::BackupReport;
+use crate::tree::{ActorReport, ActorState};
+
+/// The response to `GET /api/v1/status`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StatusReport {
+    pub node: NodeId,
+    pub name: String,
+    pub version: String,
+    /// Identifies this run of the process.
+    pub boot: Boot,
+    /// The process start time, in RFC 3339 format.
+    pub started: String,
+    /// The process uptime.
+    pub seconds: f64,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The fingerprint of the cluster's settings, in hexadecimal.
+    pub fingerprint: String,
+    /// True if the node is serving its shards.
+    pub ready: bool,
+    /// The reason why it is not ready.
+    pub reason: Option<String>,
+    /// The number of actors in each state.
+    pub actors: Vec<(ActorState, usize)>,
+    /// Restarts of all actors since the node started.
+    pub restarts: u64,
+    #[serde(default)]
+    pub space: SpaceReport,
+    #[serde(default)]
+    pub backup: BackupReport,
+    /// The records that the node has rejected since it started.
+    #[serde(default)]
+    pub refused: Vec<RefusedReport>,
+    /// The actors of all replicas and peer links, with their details.
+    pub parts: Vec<ActorReport>,
+}
+
+/// A node's disk usage, and the data that retention has removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpaceReport {
+    pub disk: Fill,
+    /// Segments that retention has removed since their replicas started.
+    pub dropped_segments: u64,
+    pub dropped_bytes: u64,
+}
+
+/// The highest disk usage watermark that has been reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mark {
+    #[default]
+    None,
+    /// An operator should free or add space.
+    Warning,
+    /// Ingest is rejected, to leave space for sealing, retention and consensus.
+    Refusing,
+}
+
+/// The disk usage at the last check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fill {
+    /// Bytes that can still be written.
+    pub free_bytes: u64,
+    /// Free bytes plus used bytes.
+    pub total_bytes: u64,
+    pub mark: Mark,
+}
+
+impl Fill {
+    /// Returns the usage in percent, rounded down, or 0 before the first check.
+    pub fn used_percent(&self) -> u64 {
+        let used = u128::from(self.total_bytes.saturating_sub(self.free_bytes));
+        u64::try_from(used * 100 / u128::from(self.total_bytes.max(1))).expect("at most 100")
+    }
+}
+
+/// The records that a node has rejected for one reason since it started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedReport {
+    pub protocol: String,
+    /// The reason, as labelled in the metrics.
+    pub reason: String,
+    /// A record that is sent again is counted again.
+    pub records: u64,
+    /// Seconds since the last rejection.
+    pub seconds_ago: u64,
+}

@@ -1,0 +1,156 @@
+//! CORS and CSRF protection.
+//!
+//! A browser sends any request that a page asks for, even to a node on loopback, and names the page's site in `Origin`. The node's own page
+//! may do everything. Pages from `allowed_origins` may send records and read the responses. Other pages cannot change anything or open a
+//! WebSocket. Their remaining requests are served, but without the CORS headers that would let them read the response.
+//!
+//! A request without `Origin` is not from a page, and is allowed. A page must also use a content type that requires a CORS preflight.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{self, HeaderName};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use millpond::config::{Authority, Config, Origin};
+use millpond::limits;
+
+use crate::listeners::error::RequestError;
+use crate::listeners::http::common::body::drain;
+use crate::listeners::http::routes::RouteClass;
+
+/// The content types that a browser sends cross-origin without a preflight.
+const SENT_UNASKED: [&str; 4] = ["", FORM, "multipart/form-data", "text/plain"];
+/// The default content type of `curl` and similar tools.
+const FORM: &str = "application/x-www-form-urlencoded";
+const JSON: &str = "application/json";
+/// The response headers that a cross-origin page may read.
+const EXPOSED: HeaderValue = HeaderValue::from_static("retry-after, x-millpond-shards");
+
+/// The origins that may use one class of routes.
+#[derive(Debug)]
+pub(super) struct OriginPolicy {
+    class: RouteClass,
+    allowed: Vec<Origin>,
+}
+
+/// The source of a request, judging by its `Origin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Sender {
+    /// A client that sends no `Origin`.
+    Program,
+    /// A page that this node served.
+    Own,
+    /// A page from `allowed_origins`.
+    Allowed,
+    /// Any other page.
+    Foreign,
+}
+
+impl OriginPolicy {
+    pub(super) fn new(class: RouteClass, config: &Config) -> Self {
+        let allowed = if class == RouteClass::Ingest { config.node.allowed_origins.clone() } else { Vec::new() };
+        Self { class, allowed }
+    }
+
+    /// Rejects a request that its origin may not make, and otherwise calls `serve`. Handles preflights and adds CORS headers for allowed
+    /// origins.
+    pub(super) async fn guard<F: Future<Output = Response>>(
+        &self,
+        request: Request,
+        serve: impl FnOnce(Request) -> F,
+    ) -> Response {
+        let sender = self.sender(request.headers());
+        if sender != Sender::Allowed {
+            return self.pass(sender, request, serve).await;
+        }
+        let origin = request.headers().get(header::ORIGIN).cloned().expect("an allowed page has an Origin header");
+        let asks_first = request.method() == Method::OPTIONS;
+        let mut response =
+            if asks_first { permission(request.headers()) } else { self.pass(sender, request, serve).await };
+        let headers = response.headers_mut();
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        // `navigator.sendBeacon`, which pages use for their last records, always includes credentials.
+        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
+        headers.append(header::VARY, HeaderValue::from_name(header::ORIGIN));
+        response
+    }
+
+    async fn pass<F: Future<Output = Response>>(
+        &self,
+        sender: Sender,
+        request: Request,
+        serve: impl FnOnce(Request) -> F,
+    ) -> Response {
+        match self.judge(sender, request.method(), request.headers()) {
+            Ok(()) => serve(request).await,
+            Err(refused) => {
+                drain(request.into_body());
+                refused.into_response()
+            }
+        }
+    }
+
+    fn sender(&self, headers: &HeaderMap) -> Sender {
+        let Some(origin) = headers.get(header::ORIGIN) else { return Sender::Program };
+        let Some(origin) = origin.to_str().ok().and_then(Origin::parse) else { return Sender::Foreign };
+        let asked = headers.get(header::HOST).and_then(|host| Authority::parse(host.to_str().ok()?));
+        if asked.is_some_and(|asked| origin.is_of(&asked)) {
+            Sender::Own
+        } else if self.allowed.contains(&origin) {
+            Sender::Allowed
+        } else {
+            Sender::Foreign
+        }
+    }
+
+    fn judge(&self, sender: Sender, method: &Method, headers: &HeaderMap) -> Result<(), RequestError> {
+        let opens = headers.contains_key(header::UPGRADE);
+        let changes = self.class != RouteClass::Query && !method.is_safe();
+        if sender == Sender::Foreign && (opens || changes) {
+            return Err(RequestError::new(StatusCode::FORBIDDEN, self.foreign(headers)));
+        }
+        if changes { self.judge_type(sender, headers) } else { Ok(()) }
+    }
+
+    fn foreign(&self, headers: &HeaderMap) -> String {
+        let origin = headers.get(header::ORIGIN).map_or(&b""[..], HeaderValue::as_bytes).escape_ascii();
+        let next = match self.class {
+            RouteClass::Ingest => "add it to `allowed_origins` in the node file to let its pages send records",
+            RouteClass::Query | RouteClass::Admin => {
+                "if the node is behind a proxy, the proxy must forward the `Host` header"
+            }
+        };
+        format!("the origin `{origin}` is not allowed to make this request: {next}")
+    }
+
+    /// Checks the content type of a request that changes state. Clients other than browsers get a lenient check, and the handler validates
+    /// the type further.
+    fn judge_type(&self, sender: Sender, headers: &HeaderMap) -> Result<(), RequestError> {
+        let media = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+        let media = media.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+        let one_of = |names: &[&str]| names.iter().any(|name| media.eq_ignore_ascii_case(name.as_bytes()));
+        let (fits, expected) = match (self.class, sender) {
+            (RouteClass::Query, _) | (RouteClass::Ingest, Sender::Program) => return Ok(()),
+            (RouteClass::Ingest, _) => (!one_of(&SENT_UNASKED), "the records' format, such as `application/json`"),
+            (RouteClass::Admin, Sender::Program) => (one_of(&["", FORM, JSON]), "`application/json`"),
+            (RouteClass::Admin, _) => (one_of(&[JSON]), "`application/json`"),
+        };
+        let why = || format!("set the `Content-Type` header to {expected}");
+        if fits { Ok(()) } else { Err(RequestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why())) }
+    }
+}
+
+/// Returns the response to a CORS preflight. It allows any request header, because tracing libraries add their own.
+fn permission(asked: &HeaderMap) -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    let headers = response.headers_mut();
+    headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST"));
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, limits::PERMISSION_LIFE.as_secs().into());
+    let named: Option<(HeaderName, HeaderValue)> = asked
+        .get(header::ACCESS_CONTROL_REQUEST_HEADERS)
+        .map(|named| (header::ACCESS_CONTROL_ALLOW_HEADERS, named.clone()));
+    headers.extend(named);
+    response
+}

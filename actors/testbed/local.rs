@@ -1,0 +1,532 @@
+//! Runs a cluster of node processes on this host: writes their configuration, starts and signals them, and measures their resource usage.
+//! The demo, the benchmarks and the black-box tests use it.
+//!
+//! A process exits when the thread that started it does (`serve --die-with-parent`). Start nodes from a thread that outlives the cluster,
+//! never from a blocking thread pool.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use millpond_client::credentials::Credentials;
+use millpond_client::http::Client;
+use rustix::process::{Pid, Signal, kill_process};
+use thiserror::Error;
+use tokio::time::{Instant, sleep};
+
+use crate::testbed::observe;
+use crate::tls::{self, TlsError};
+
+/// Clock ticks per second in `/proc/PID/stat`. The kernel ABI fixes this on all supported architectures.
+const CLOCK_TICKS: u64 = 100;
+/// Ports are chosen below the ephemeral range, so that a killed node's port is still free when it restarts.
+const PORTS: std::ops::Range<u16> = 12_000..32_000;
+/// The maximum number of random ports to try.
+const PORT_DRAWS_MAX: usize = 1_000;
+/// The number of bytes of a node's server log to include in an error.
+const LOG_TAIL_BYTES: u64 = 4_096;
+
+/// An error in running local node processes.
+#[derive(Debug, Error)]
+pub enum LocalError {
+    #[error("{what}: {source}")]
+    Io {
+        /// The operation that failed.
+        what: String,
+        source: io::Error,
+    },
+    #[error("no free port found between {} and {}", PORTS.start, PORTS.end)]
+    NoPort,
+    /// A node exited unexpectedly.
+    #[error("node {node} exited with {status}; the end of its log:\n{log}")]
+    Ended { node: u64, status: ExitStatus, log: String },
+    #[error("node {node} is not ready after {after:?}; the end of its log:\n{log}")]
+    NotReady { node: u64, after: Duration, log: String },
+    #[error("node {node} is not running")]
+    NotRunning { node: u64 },
+}
+
+fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> LocalError {
+    move |source| LocalError::Io { what: what.into(), source }
+}
+
+/// The specification of a local cluster.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The `millpond` executable.
+    pub executable: PathBuf,
+    /// The directory for configuration, data and server logs.
+    pub folder: PathBuf,
+    pub nodes: u64,
+    pub shards: u32,
+    /// Extra TOML for every node file. `{id}` is replaced by the node id.
+    pub settings: String,
+    /// Extra TOML for the cluster file.
+    pub cluster_settings: String,
+    /// True if the nodes require TLS and authentication.
+    pub secure: bool,
+}
+
+impl Plan {
+    /// Returns three nodes with the default number of shards, as in `cluster-config/three`.
+    pub fn three(executable: PathBuf, folder: PathBuf) -> Self {
+        let (settings, cluster_settings) = (String::new(), String::new());
+        Self { executable, folder, nodes: 3, shards: 16, settings, cluster_settings, secure: false }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Ports {
+    http: u16,
+    peer: u16,
+}
+
+/// Writes a shared `cluster.toml` and one `node-N.toml` per node, like those in `cluster-config/three`.
+fn write_configuration(plan: &Plan, ports: &[Ports]) -> Result<(), LocalError> {
+    write(&plan.folder.join("cluster.toml"), &cluster_text(plan, ports))?;
+    for (id, _) in (1_u64..).zip(ports) {
+        write(&node_file(&plan.folder, id), &node_text(plan, id, "cluster.toml"))?;
+    }
+    Ok(())
+}
+
+fn write(path: &Path, text: &str) -> Result<(), LocalError> {
+    fs::write(path, text).map_err(io_error(format!("writing {}", path.display())))
+}
+
+fn cluster_text(plan: &Plan, ports: &[Ports]) -> String {
+    let replication = if plan.nodes < 3 { 1 } else { 3 };
+    let shards = plan.shards;
+    let mut text =
+        format!("name = \"local\"\nshards = {shards}\nreplication = {replication}\ncookie = \"millpond-local\"\n");
+    text.push_str(&plan.cluster_settings);
+    for (id, Ports { http, peer }) in (1..).zip(ports) {
+        let _ = write!(
+            text,
+            "\n[[nodes]]\nid = {id}\nname = \"node-{id}\"\npeer = \"127.0.0.1:{peer}\"\nhttp = \"127.0.0.1:{http}\"\n"
+        );
+    }
+    text
+}
+
+fn node_text(plan: &Plan, id: u64, cluster: &str) -> String {
+    let data = data_folder(&plan.folder, id);
+    let settings = plan.settings.replace("{id}", &id.to_string());
+    let asks = if plan.secure { "authentication = true\n" } else { "" };
+    let tls = if plan.secure { tls_text(id) } else { String::new() };
+    format!("cluster = {cluster:?}\nid = {id}\ndata = {:?}\n{asks}{settings}{tls}", data.display().to_string())
+}
+
+fn tls_text(id: u64) -> String {
+    format!(
+        "\n[tls]\ncertificate = \"tls/node-{id}.pem\"\nkey = \"tls/node-{id}.key\"\nauthority = \"tls/authority.pem\"\n"
+    )
+}
+
+/// Creates certificates for every node of a cluster file with `millpond certs create`.
+fn certify(plan: &Plan, cluster: &str) -> Result<(), LocalError> {
+    let mut command = Command::new(&plan.executable);
+    command.args(["certs", "create", "--cluster"]).arg(plan.folder.join(cluster)).stdin(Stdio::null());
+    let made = command.output().map_err(io_error(format!("starting {}", plan.executable.display())))?;
+    if made.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&made.stderr).trim().to_owned();
+    Err(LocalError::Io { what: "creating certificates".to_owned(), source: io::Error::other(said) })
+}
+
+fn node_file(folder: &Path, id: u64) -> PathBuf {
+    folder.join(format!("node-{id}.toml"))
+}
+
+/// Returns the arguments that start node `id` with the configuration in `folder`.
+fn serve_arguments(folder: &Path, id: u64) -> Vec<OsString> {
+    vec!["serve".into(), "--config".into(), node_file(folder, id).into(), "--die-with-parent".into()]
+}
+
+fn data_folder(folder: &Path, id: u64) -> PathBuf {
+    folder.join(format!("data-{id}"))
+}
+
+/// Reserves free TCP ports. The returned sockets bind the same UDP ports, which tells other test processes that they are taken.
+pub fn reserve_ports(count: usize) -> Result<(Vec<u16>, Vec<UdpSocket>), LocalError> {
+    let (mut ports, mut held) = (Vec::new(), Vec::new());
+    let mut seed = [0; 8];
+    File::open("/dev/urandom")
+        .and_then(|mut file| file.read_exact(&mut seed))
+        .map_err(io_error("choosing a random port"))?;
+    let mut draw = millpond_client::input::Generator::new(u64::from_le_bytes(seed));
+    for _ in 0..PORT_DRAWS_MAX {
+        if ports.len() == count {
+            return Ok((ports, held));
+        }
+        let width = u64::from(PORTS.end - PORTS.start);
+        let port = PORTS.start + u16::try_from(draw.draw() % width).expect("the offset fits in a u16");
+        if let (Ok(sign), Ok(_)) = (UdpSocket::bind(("127.0.0.1", port)), TcpListener::bind(("127.0.0.1", port))) {
+            ports.push(port);
+            held.push(sign);
+        }
+    }
+    Err(LocalError::NoPort)
+}
+
+/// A node whose process may or may not be running.
+#[derive(Debug)]
+pub struct LocalNode {
+    pub id: u64,
+    pub url: String,
+    /// The data directory.
+    pub data: PathBuf,
+    /// A command prefix, such as a wrapper that limits disk space. May be empty.
+    pub wrapper: Vec<OsString>,
+    pub executable: PathBuf,
+    arguments: Vec<OsString>,
+    /// The file that receives its stdout and stderr.
+    pub log: PathBuf,
+    child: Option<Child>,
+}
+
+impl LocalNode {
+    fn new(plan: &Plan, id: u64, ports: Ports) -> Self {
+        Self {
+            id,
+            url: format!("{}://127.0.0.1:{}", if plan.secure { "https" } else { "http" }, ports.http),
+            data: data_folder(&plan.folder, id),
+            wrapper: Vec::new(),
+            executable: plan.executable.clone(),
+            arguments: serve_arguments(&plan.folder, id),
+            log: plan.folder.join(format!("node-{id}.log")),
+            child: None,
+        }
+    }
+
+    /// Starts the process, unless it is already running.
+    pub fn start(&mut self) -> Result<(), LocalError> {
+        if self.child.is_some() {
+            return Ok(());
+        }
+        let log = File::options().create(true).append(true).open(&self.log);
+        let log = log.map_err(io_error(format!("opening {}", self.log.display())))?;
+        let errors = log.try_clone().map_err(io_error("duplicating the log file descriptor"))?;
+        let mut words = self.wrapper.iter().cloned().chain([self.executable.clone().into_os_string()]);
+        let mut command = Command::new(words.next().expect("the command includes the executable"));
+        command.args(words).args(&self.arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
+        self.child = Some(command.spawn().map_err(io_error(format!("starting {}", self.executable.display())))?);
+        Ok(())
+    }
+
+    /// Kills the process with SIGKILL, if it is running, and waits for it to exit.
+    pub fn kill(&mut self) -> Result<(), LocalError> {
+        let Some(mut child) = self.child.take() else { return Ok(()) };
+        child.kill().map_err(io_error(format!("killing node {}", self.id)))?;
+        child.wait().map_err(io_error(format!("waiting for node {}", self.id)))?;
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits for the process to exit. Fails if it is not running or does not exit in time.
+    pub async fn terminate(&mut self, deadline: Duration) -> Result<ExitStatus, LocalError> {
+        self.signal(Signal::TERM)?;
+        self.exit(deadline).await
+    }
+
+    /// Waits for the process to exit. Fails if it is not running or does not exit in time.
+    pub async fn exit(&mut self, deadline: Duration) -> Result<ExitStatus, LocalError> {
+        let until = Instant::now() + deadline;
+        loop {
+            if let Some(status) = self.ended()? {
+                return Ok(status);
+            }
+            if Instant::now() >= until {
+                let source = io::Error::new(io::ErrorKind::TimedOut, "the process is still running");
+                return Err(LocalError::Io {
+                    what: format!("waiting {deadline:?} for node {} to exit", self.id),
+                    source,
+                });
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Returns the exit status, or `None` if the process is still running. Fails if it was not started.
+    pub fn ended(&mut self) -> Result<Option<ExitStatus>, LocalError> {
+        let child = self.child.as_mut().ok_or(LocalError::NotRunning { node: self.id })?;
+        let status = child.try_wait().map_err(io_error(format!("checking the status of node {}", self.id)))?;
+        if status.is_some() {
+            self.child = None;
+        }
+        Ok(status)
+    }
+
+    /// Pauses the process with SIGSTOP.
+    pub fn freeze(&self) -> Result<(), LocalError> {
+        self.signal(Signal::STOP)
+    }
+
+    /// Resumes the process with SIGCONT.
+    pub fn thaw(&self) -> Result<(), LocalError> {
+        self.signal(Signal::CONT)
+    }
+
+    fn signal(&self, signal: Signal) -> Result<(), LocalError> {
+        let child = self.child.as_ref().ok_or(LocalError::NotRunning { node: self.id })?;
+        kill_process(Pid::from_child(child), signal)
+            .map_err(|errno| io_error(format!("signalling node {}", self.id))(errno.into()))
+    }
+
+    /// Returns true if the process was started and has not been killed or seen to exit.
+    pub fn is_running(&self) -> bool {
+        self.child.is_some()
+    }
+
+    /// Returns the CPU time that the running process has used.
+    pub fn cpu(&self) -> Result<Duration, LocalError> {
+        let stat = self.proc("stat")?;
+        // The command name is in parentheses and may contain any character, so the fields start after the last one.
+        let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
+        let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
+        Ok(Duration::from_millis((ticks(11) + ticks(12)) * 1_000 / CLOCK_TICKS))
+    }
+
+    /// Returns the current and the peak resident memory of the running process, in bytes.
+    pub fn resident_bytes(&self) -> Result<(u64, u64), LocalError> {
+        let status = self.proc("status")?;
+        let field = |name: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name));
+            line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1_024
+        };
+        Ok((field("VmRSS:"), field("VmHWM:")))
+    }
+
+    fn proc(&self, name: &str) -> Result<String, LocalError> {
+        let child = self.child.as_ref().ok_or(LocalError::NotRunning { node: self.id })?;
+        let path = format!("/proc/{}/{name}", child.id());
+        fs::read_to_string(&path).map_err(io_error(format!("reading {path}")))
+    }
+
+    /// Returns the disk space allocated to its data directory.
+    pub fn disk_bytes(&self) -> u64 {
+        disk_bytes(&self.data)
+    }
+
+    /// Returns the end of its server log.
+    pub fn log_tail(&self) -> String {
+        let read = || -> io::Result<String> {
+            let mut file = File::open(&self.log)?;
+            let len = file.metadata()?.len();
+            file.seek(SeekFrom::Start(len.saturating_sub(LOG_TAIL_BYTES)))?;
+            let mut bytes = Vec::new();
+            file.read_to_end(&mut bytes)?;
+            Ok(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        read().unwrap_or_else(|error| format!("({}: {error})", self.log.display()))
+    }
+}
+
+impl Drop for LocalNode {
+    fn drop(&mut self) {
+        // An error cannot be handled here, and usually means that the process has already exited.
+        let _ = self.kill();
+    }
+}
+
+/// Returns the disk space allocated to the files under `folder`. Files that are deleted meanwhile count as 0.
+pub fn disk_bytes(folder: &Path) -> u64 {
+    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+    let of = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    };
+    entries.flatten().map(of).sum()
+}
+
+/// The nodes of a local cluster. Dropping it kills them.
+#[derive(Debug)]
+pub struct LocalCluster {
+    /// Ordered by node id, starting at 1.
+    pub nodes: Vec<LocalNode>,
+    plan: Plan,
+    ports: Vec<Ports>,
+    held: Vec<UdpSocket>,
+}
+
+impl LocalCluster {
+    /// Reserves ports and writes the configuration, without starting any node.
+    pub fn prepare(plan: &Plan) -> Result<Self, LocalError> {
+        fs::create_dir_all(&plan.folder).map_err(io_error(format!("creating {}", plan.folder.display())))?;
+        let count = usize::try_from(plan.nodes).expect("the node count fits in a usize");
+        let (numbers, held) = reserve_ports(2 * count)?;
+        let ports: Vec<Ports> = numbers.chunks(2).map(|pair| Ports { http: pair[0], peer: pair[1] }).collect();
+        write_configuration(plan, &ports)?;
+        if plan.secure {
+            certify(plan, "cluster.toml")?;
+        }
+        let nodes = (1..).zip(&ports).map(|(id, ports)| LocalNode::new(plan, id, *ports)).collect();
+        Ok(Self { nodes, plan: plan.clone(), ports, held })
+    }
+
+    /// Writes the configuration for one more node and returns its id. The node is not started or added to the cluster. Its cluster file
+    /// lists the other nodes, but theirs do not list it.
+    pub fn add_node(&mut self) -> Result<u64, LocalError> {
+        let (numbers, held) = reserve_ports(2)?;
+        self.held.extend(held);
+        self.ports.push(Ports { http: numbers[0], peer: numbers[1] });
+        let id = self.ports.len() as u64;
+        let cluster = format!("cluster-{id}.toml");
+        write(&self.plan.folder.join(&cluster), &cluster_text(&self.plan, &self.ports))?;
+        if self.plan.secure {
+            certify(&self.plan, &cluster)?;
+        }
+        write(&node_file(&self.plan.folder, id), &node_text(&self.plan, id, &cluster))?;
+        self.nodes.push(LocalNode::new(&self.plan, id, Ports { http: numbers[0], peer: numbers[1] }));
+        Ok(id)
+    }
+
+    /// Rewrites the original nodes' files with new settings, which take effect when a node restarts.
+    pub fn set_settings(&mut self, settings: &str) -> Result<(), LocalError> {
+        settings.clone_into(&mut self.plan.settings);
+        (1..=self.plan.nodes)
+            .try_for_each(|id| write(&node_file(&self.plan.folder, id), &node_text(&self.plan, id, "cluster.toml")))
+    }
+
+    /// Returns the admin certificate and the cluster's CA, or empty credentials if the cluster has no certificates.
+    pub fn credentials(&self) -> Result<Credentials, TlsError> {
+        let file = |name: &str| self.plan.folder.join("tls").join(name);
+        let (certificate, key) = (file("admin.pem"), file("admin.key"));
+        if !certificate.exists() {
+            return Ok(Credentials::default());
+        }
+        tls::client_config(Some(&file("authority.pem")), Some((&certificate, &key))).map(Credentials::new)
+    }
+
+    /// Returns credentials with a token and the cluster's CA.
+    pub fn credentials_of(&self, token: &str) -> Result<Credentials, TlsError> {
+        let authority = self.plan.folder.join("tls/authority.pem");
+        let credentials = Credentials::new(tls::client_config(Some(&authority), None)?);
+        Ok(credentials.token(token).expect("a token is a valid header value"))
+    }
+
+    /// Prepares a cluster, starts every node, and waits until all are ready.
+    pub async fn start(plan: &Plan, client: &Client, deadline: Duration) -> Result<Self, LocalError> {
+        let mut cluster = Self::prepare(plan)?;
+        cluster.start_all(client, deadline).await?;
+        Ok(cluster)
+    }
+
+    /// Starts the nodes that are not running, and waits until all are ready.
+    pub async fn start_all(&mut self, client: &Client, deadline: Duration) -> Result<(), LocalError> {
+        for node in &mut self.nodes {
+            node.start()?;
+        }
+        for node in &mut self.nodes {
+            wait_ready(node, client, deadline).await?;
+        }
+        Ok(())
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| node.url.clone()).collect()
+    }
+
+    /// Returns the node with this id. Panics if there is none.
+    pub fn node(&mut self, id: u64) -> &mut LocalNode {
+        self.nodes.iter_mut().find(|node| node.id == id).expect("the cluster has this node")
+    }
+
+    /// Returns the total CPU time of all nodes. Fails if one is not running.
+    pub fn cpu(&self) -> Result<Duration, LocalError> {
+        self.nodes.iter().map(LocalNode::cpu).sum()
+    }
+}
+
+/// Waits until a started node is ready. Fails if it exits or is not ready in time.
+pub async fn wait_ready(node: &mut LocalNode, client: &Client, deadline: Duration) -> Result<(), LocalError> {
+    let until = Instant::now() + deadline;
+    while !observe::is_ready(client, &node.url).await {
+        if let Some(status) = node.ended()? {
+            return Err(LocalError::Ended { node: node.id, status, log: node.log_tail() });
+        }
+        if Instant::now() >= until {
+            return Err(LocalError::NotReady { node: node.id, after: deadline, log: node.log_tail() });
+        }
+        sleep(Duration::from_millis(25)).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prepared_cluster_has_config_files_and_unique_ports() {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = Plan::three("millpond".into(), folder.path().to_owned());
+        let one = LocalCluster::prepare(&plan).unwrap();
+        let two = LocalCluster::prepare(&plan).unwrap();
+        assert_eq!(one.nodes.len(), 3);
+        assert!(one.urls().iter().all(|url| !two.urls().contains(url)));
+        for file in ["cluster.toml", "node-1.toml", "node-2.toml", "node-3.toml"] {
+            let text = fs::read_to_string(folder.path().join(file)).unwrap();
+            toml::from_str::<toml::Table>(&text).unwrap();
+        }
+    }
+
+    #[test]
+    fn an_added_node_lists_the_others_and_does_not_change_their_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = Plan::three("millpond".into(), folder.path().to_owned());
+        let mut cluster = LocalCluster::prepare(&plan).unwrap();
+        let before = fs::read_to_string(folder.path().join("cluster.toml")).unwrap();
+        assert_eq!(cluster.add_node().unwrap(), 4);
+        assert_eq!(fs::read_to_string(folder.path().join("cluster.toml")).unwrap(), before);
+        let config = crate::host::settings::load(Some(&folder.path().join("node-4.toml")), |_| {}).unwrap();
+        assert_eq!((config.node.id.0, config.cluster.nodes.len()), (4, 4));
+        assert_eq!(cluster.node(4).url, format!("http://{}", config.node.http));
+    }
+
+    #[test]
+    fn set_settings_rewrites_the_node_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = Plan {
+            settings: "[limits]\nhead_bytes_max = \"1 MiB\"\n".to_owned(),
+            ..Plan::three("".into(), folder.path().into())
+        };
+        let mut cluster = LocalCluster::prepare(&plan).unwrap();
+        let head = |id| {
+            let file = folder.path().join(format!("node-{id}.toml"));
+            crate::host::settings::load(Some(&file), |_| {}).unwrap().node.limits.head_bytes_max.0
+        };
+        assert_eq!((head(1), head(3)), (1 << 20, 1 << 20));
+        cluster.set_settings("").unwrap();
+        assert!(head(1) > 1 << 20 && head(3) > 1 << 20);
+    }
+
+    #[test]
+    fn a_process_is_started_measured_and_killed() {
+        let folder = tempfile::tempdir().unwrap();
+        let plan = Plan::three("/bin/sh".into(), folder.path().to_owned());
+        let mut cluster = LocalCluster::prepare(&plan).unwrap();
+        let node = cluster.node(1);
+        node.arguments = vec!["-c".into(), "exec tail -f /dev/null".into()];
+        node.start().unwrap();
+        assert!(node.resident_bytes().unwrap().1 > 0 && node.cpu().unwrap() < Duration::from_secs(5));
+        assert!(node.ended().unwrap().is_none());
+        node.kill().unwrap();
+        assert!(!node.is_running() && node.cpu().is_err());
+    }
+
+    #[test]
+    fn disk_bytes_includes_subdirectories() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("below")).unwrap();
+        fs::write(folder.path().join("below/file"), vec![7; 100_000]).unwrap();
+        assert!((100_000..300_000).contains(&disk_bytes(folder.path())));
+    }
+}

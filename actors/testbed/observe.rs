@@ -1,0 +1,153 @@
+//! Reads a cluster's shards, their leaders and their records through the native API. The demo, the benchmarks and the black-box tests use
+//! it to check a cluster.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use millpond_client::http::{Client, LoadError};
+use serde::Deserialize;
+use thiserror::Error;
+
+/// The page size in records. A node reads whole blocks for each page, so small pages are expensive.
+pub const PAGE_RECORDS: u64 = 20_000;
+
+/// An error in reading a cluster's state.
+#[derive(Debug, Error)]
+pub enum ObserveError {
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// The response has an error status.
+    #[error("{url}: {status}: {text}")]
+    Status { url: String, status: StatusCode, text: String },
+    /// The response body has an unexpected format.
+    #[error("{url}: unexpected response: {source}")]
+    Decode { url: String, source: serde_json::Error },
+}
+
+/// A replica in the response to `GET /api/v1/shards`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ReplicaView {
+    pub node: u64,
+    /// `leader`, `follower`, `learner`, `down`.
+    #[serde(default)]
+    pub role: String,
+}
+
+/// A shard in the response to `GET /api/v1/shards`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ShardView {
+    pub shard: u32,
+    #[serde(default)]
+    pub replicas: Vec<ReplicaView>,
+    /// The leader's node, if known.
+    pub leader: Option<u64>,
+    #[serde(default)]
+    pub leader_url: Option<String>,
+    /// The next offset of the replica on the responding node.
+    #[serde(default)]
+    pub next_offset: u64,
+}
+
+/// A record that was read by offset. It borrows from its page.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct RecordView<'a> {
+    pub offset: u64,
+    /// Nanoseconds since the Unix epoch.
+    pub timestamp: i64,
+    #[serde(borrow)]
+    pub labels: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
+    #[serde(borrow)]
+    pub line: Cow<'a, str>,
+    #[serde(borrow, default)]
+    pub metadata: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
+}
+
+/// The replica to read from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The leader, on whichever node it is.
+    Leader,
+    /// The replica on the node that receives the request.
+    Local,
+}
+
+impl Source {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Local => "local",
+        }
+    }
+}
+
+async fn get(client: &Client, url: &str) -> Result<Bytes, ObserveError> {
+    let answer = client.get(url).await?;
+    if !answer.status.is_success() {
+        return Err(ObserveError::Status { url: url.to_owned(), status: answer.status, text: answer.text() });
+    }
+    Ok(answer.body)
+}
+
+/// Returns the shards as `node` sees them, sorted by number.
+pub async fn shards(client: &Client, node: &str) -> Result<Vec<ShardView>, ObserveError> {
+    let url = format!("{node}/api/v1/shards");
+    let body = get(client, &url).await?;
+    let mut shards: Vec<ShardView> =
+        serde_json::from_slice(&body).map_err(|source| ObserveError::Decode { url, source })?;
+    shards.sort_by_key(|shard| shard.shard);
+    Ok(shards)
+}
+
+/// Returns true if the node's `/ready` succeeds.
+pub async fn is_ready(client: &Client, node: &str) -> bool {
+    client.get(&format!("{node}/ready")).await.is_ok_and(|answer| answer.status.is_success())
+}
+
+/// Reads a shard from offset `from` to its end, and passes each record to `see` in offset order. Returns the offset after the last record.
+pub async fn read_shard(
+    client: &Client,
+    node: &str,
+    shard: u32,
+    from: u64,
+    source: Source,
+    mut see: impl FnMut(RecordView<'_>),
+) -> Result<u64, ObserveError> {
+    let mut next = from;
+    loop {
+        let source = source.as_str();
+        let url = format!("{node}/api/v1/shards/{shard}/records?from={next}&limit={PAGE_RECORDS}&source={source}");
+        let page = get(client, &url).await?;
+        let began = next;
+        for line in page.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            let record: RecordView<'_> =
+                serde_json::from_slice(line).map_err(|source| ObserveError::Decode { url: url.clone(), source })?;
+            next = next.max(record.offset + 1);
+            see(record);
+        }
+        if next == began {
+            return Ok(next);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_decoded_with_and_without_escapes() {
+        let text = r#"{"offset":4,"timestamp":7,"labels":{"a":"b"},"line":"say \"x\"","metadata":{"n":"1"}}"#;
+        let record: RecordView<'_> = serde_json::from_str(text).unwrap();
+        assert_eq!((record.offset, record.timestamp, &*record.line), (4, 7, r#"say "x""#));
+        assert_eq!(record.labels.get("a").map(|value| &**value), Some("b"));
+        assert_eq!(record.metadata.get("n").map(|value| &**value), Some("1"));
+    }
+
+    #[test]
+    fn a_shard_without_a_leader_is_decoded() {
+        let view: ShardView = serde_json::from_str(r#"{"shard":3,"leader":null}"#).unwrap();
+        assert_eq!((view.shard, view.leader, view.next_offset), (3, None, 0));
+    }
+}
