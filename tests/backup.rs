@@ -1,9 +1,5 @@
 //! Backups of a cluster under load, to a folder and to an S3 server, and their way back into clusters of other sizes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
@@ -18,7 +14,7 @@ use s3s::auth::SimpleAuth;
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
 
-use harness::{Load, MILLPOND, Producers, SOON, World, files, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, SOON, World, files, wait_until};
 
 /// Longest line that is taken in.
 const LINE_BYTES: usize = 256 << 10;
@@ -482,7 +478,7 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     let restore = |more: &[&'static str]| [&["restore", "--from", &url, "--to", &to], more].concat();
     let reader = as_admin(&old, &["token", "create", "reader", "--role", "read", "--tenant", "acme"]).await;
     let namesake = as_admin(&old, &["token", "create", "taken", "--role", "admin"]).await;
-    let at = |minutes: i64| (harness::now() - minutes * 60_000_000_000).to_string();
+    let at = |minutes: i64| (crate::harness::now() - minutes * 60_000_000_000).to_string();
     let values = [[at(30), "too old".to_owned()], [at(0), "recent".to_owned()]];
     let push = serde_json::json!({"streams": [{"stream": {"app": "shop"}, "values": values}]}).to_string();
     let headers = [("content-type", "application/json"), ("x-scope-orgid", "acme")];

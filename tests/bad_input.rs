@@ -1,9 +1,5 @@
 //! Malformed, oversized and slow input, over raw sockets: each gets the status it deserves, and the node goes on.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -15,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use harness::{World, now};
+use crate::harness::{World, now};
 
 const PUSH: &str = "/loki/api/v1/push";
 const RECORDS: &str = "/api/v1/records";
@@ -255,7 +251,7 @@ async fn a_minority_answers_503_within_two_seconds_and_stores_nothing_twice() {
     world.cluster.node(3).kill().unwrap();
     // Until the leader has noticed, the outcome is unknown; then it is refused at once.
     let body = json_push("maybe", now());
-    harness::wait_until("503 within 2 s", Duration::from_secs(30), || async {
+    crate::harness::wait_until("503 within 2 s", Duration::from_secs(30), || async {
         let began = Instant::now();
         let answer = world.post(1, PUSH, JSON, body.clone()).await;
         let took = began.elapsed();
@@ -265,7 +261,7 @@ async fn a_minority_answers_503_within_two_seconds_and_stores_nothing_twice() {
     })
     .await;
     world.start_all().await;
-    let stored = harness::wait_until("the same push is stored", Duration::from_secs(30), || async {
+    let stored = crate::harness::wait_until("the same push is stored", Duration::from_secs(30), || async {
         let answer = world.post(1, PUSH, JSON, body.clone()).await;
         if answer.status == StatusCode::NO_CONTENT { Ok(answer) } else { Err(answer.text()) }
     })

@@ -1,13 +1,9 @@
 //! Copies of replicas that are interrupted: one outlives its source, whether that is killed or frozen.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, SOON, World, wait_until};
 use millpond::id::ShardId;
 use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};

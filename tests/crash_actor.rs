@@ -1,15 +1,11 @@
 //! Actors made to panic on purpose: the tree shows it, nothing acknowledged is lost, and other shards go on.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::time::Duration;
 
 use millpond_api::tree::{ActorReport, ActorState};
 use tokio::time::Instant;
 
-use harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, SOON, World, wait_until};
 
 /// Crashes that spend any restart budget.
 const CRASHES_MAX: usize = 100;

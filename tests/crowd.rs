@@ -1,9 +1,5 @@
 //! More clients than a node has places for: as many are served as it is told to, and operators always.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fs;
 use std::time::Duration;
 
@@ -14,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use harness::{SOON, World, wait_until};
+use crate::harness::{SOON, World, wait_until};
 
 async fn connect(world: &World) -> TcpStream {
     TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap()

@@ -1,9 +1,5 @@
 //! Damaged disks: a torn log tail, a broken log, a flipped bit in a segment, a full disk.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +10,7 @@ use hyper::StatusCode;
 use millpond_actors::testbed::observe::Source;
 use millpond_client::http::{Outcome, StreamBody, encode};
 
-use harness::{SOON, World, files, metric, now, wait_until};
+use crate::harness::{SOON, World, files, metric, now, wait_until};
 
 /// Small heads, so that records are sealed within a test.
 const SEAL_EARLY: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
@@ -271,14 +267,11 @@ fn small_disk(data: &Path, size: &str) -> Option<Vec<std::ffi::OsString>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces, to mount a small disk"]
 async fn a_full_disk_refuses_ingest_and_keeps_what_was_acknowledged() {
     let mut world = World::prepare(1, "\n[limits]\nwal_segment_bytes = \"32 MiB\"\ndisk_refuse_percent = 100\n");
     let node = world.cluster.node(1);
-    let Some(wrapper) = small_disk(&node.data, "160m") else {
-        eprintln!("skipped: no small disk can be made here (unshare and mount are not allowed)");
-        return;
-    };
-    node.wrapper = wrapper;
+    node.wrapper = small_disk(&node.data, "160m").expect("this host must allow `unshare --user --mount`");
     world.start_all().await;
     let mut acknowledged = 0;
     let mut shards = Vec::new();

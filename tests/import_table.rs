@@ -1,10 +1,10 @@
 //! Source rules that the compiler does not enforce: the allowed imports between modules, and conventions for every file.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a panic fails the test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use crate::harness::repository;
 
 /// A module and the modules that it may import, which must all be listed before it. A module may always import itself.
 type Rule = (&'static str, &'static str);
@@ -126,13 +126,9 @@ const BANNED_IN_CORE: [&str; 14] = [
     "println!",
 ];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
-}
-
 fn sources(folder: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![root().join(folder)];
+    let mut folders = vec![repository().join(folder)];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
@@ -161,7 +157,7 @@ fn code_of(path: &Path) -> String {
 
 /// Returns the top-level module of `folder` that contains a file.
 fn room_of(path: &Path, folder: &str) -> String {
-    let first = path.strip_prefix(root().join(folder)).unwrap().components().next().unwrap();
+    let first = path.strip_prefix(repository().join(folder)).unwrap().components().next().unwrap();
     first.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned()
 }
 

@@ -1,10 +1,6 @@
 //! SIGKILL of each node in turn under load, ten times, and of all three at once.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
-use harness::{Load, Producers, SOON, World};
+use crate::harness::{Load, Producers, SOON, World};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_kills_and_one_of_all_three_lose_and_double_nothing() {

@@ -5,10 +5,6 @@
 //! content type; the body, JSON indented. Times that pass while a query runs are written as 0, the version as `VERSION`.
 //! With `GOLDEN=write` the answers are written anew: read the difference before you commit it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,12 +15,12 @@ use serde_json::{Value, json};
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Error as SocketError;
 
-use harness::World;
+use crate::harness::World;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
 fn golden() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden")
+    crate::harness::repository().join("tests/golden")
 }
 
 /// A request as a file has it.
@@ -173,7 +169,7 @@ async fn every_request_gets_its_golden_answer_as_get_and_as_a_form() {
 
 /// A query at one time, with what it gives: lines, or series and their values.
 async fn told(world: &World, query: &str, headers: &[(&str, &str)]) -> String {
-    let now = harness::now();
+    let now = crate::harness::now();
     let is_metric = query.contains("_over_time") || query.contains("rate");
     let range = format!("start={}&end={}&direction=forward", now - 1_200_000_000_000, now + 1_000_000_000);
     let path = if is_metric { "query?" } else { "query_range?" };
@@ -282,7 +278,7 @@ const AS_LOKI: [Row; 13] = [
 
 /// Pushes lines of one stream; one that comes as `[line, metadata]` has metadata.
 async fn push(world: &World, stream: Value, lines: &Value, headers: &[(&'static str, &'static str)]) {
-    let now = harness::now().to_string();
+    let now = crate::harness::now().to_string();
     let entry = |line: &Value| if line.is_array() { json!([now, line[0], line[1]]) } else { json!([now, line]) };
     let values: Vec<Value> = lines.as_array().unwrap().iter().map(entry).collect();
     let body = json!({"streams": [{"stream": stream, "values": values}]}).to_string();
@@ -323,7 +319,7 @@ async fn streams_that_loki_takes_are_taken_and_who_names_no_tenant_sees_all() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dashboards_from_loki_find_the_points_labels_and_fields_that_it_gave() {
     let world = World::start(1, "").await;
-    let now = harness::now();
+    let now = crate::harness::now();
     let values = json!([[now.to_string(), "GET /x 200", {"pod": "p1"}]]);
     let body = json!({"streams": [{"stream": {"app": "web", "env": "prod"}, "values": values}]}).to_string();
     assert_eq!(world.post(1, "/loki/api/v1/push", "application/json", body).await.status, StatusCode::NO_CONTENT);
@@ -396,7 +392,7 @@ async fn one_tail_too_many_is_429_until_another_is_closed() {
     let text = String::from_utf8_lossy(refused.body().as_deref().unwrap_or_default()).into_owned();
     assert!(text.starts_with("too many tails are open"), "{text}");
     open.pop().unwrap().close(None).await.unwrap();
-    harness::wait_until("a closed tail makes room", harness::SOON, || async {
+    crate::harness::wait_until("a closed tail makes room", crate::harness::SOON, || async {
         connect_async(url.as_str()).await.map_err(|error| error.to_string())
     })
     .await;

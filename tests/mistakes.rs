@@ -1,15 +1,11 @@
 //! Mistakes of operators: a node refuses to start, and says what is wrong, where going on would lose or hide records.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use harness::{Load, Producers, SOON, World, now, wait_until};
+use crate::harness::{Load, Producers, SOON, World, now, wait_until};
 use hyper::StatusCode;
 
 /// The exit code of a node whose data folder cannot be trusted.

@@ -1,19 +1,14 @@
 //! Nodes in network namespaces of their own, joined by a bridge, with links that are cut both ways, one way and one at a
 //! time: a minority says soon that it is one, a majority goes on, and nothing is lost or doubled once links heal.
 //!
-//! Making namespaces needs privileges. Where they are refused the tests say so and do nothing, unless
-//! `MILLPOND_REQUIRE_NETNS` is set: then they fail.
-
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
+//! Creating namespaces needs root, so these tests run only with `--include-ignored`.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, World, now, wait_until};
+use crate::harness::{Load, Producers, SOON, World, now, wait_until};
 use hyper::StatusCode;
 use millpond_client::http::{StreamBody, encode};
 use tokio::time::{Instant, sleep};
@@ -43,8 +38,7 @@ struct Bridge {
 }
 
 impl Bridge {
-    /// `None` where the machine refuses it, which is said.
-    fn build(nodes: u64) -> Option<Self> {
+    fn build(nodes: u64) -> Self {
         let mut why = String::new();
         let free = (0..250).map(|offset| (std::process::id() + offset) % 250).find(|number| {
             let alias = Path::new("/sys/class/net").join(format!("mpbr-{number}")).join("ifalias");
@@ -58,16 +52,7 @@ impl Bridge {
             let bridge = Self { number, nodes };
             bridge.join().map(|()| bridge)
         });
-        match built {
-            Ok(bridge) => Some(bridge),
-            Err(why) if std::env::var_os("MILLPOND_REQUIRE_NETNS").is_some() => {
-                panic!("network namespaces are required and refused: {why}")
-            }
-            Err(why) => {
-                println!("skipped: network namespaces are refused here: {why}");
-                None
-            }
-        }
+        built.unwrap_or_else(|why| panic!("cannot create network namespaces; run the test as root: {why}"))
     }
 
     fn join(&self) -> Result<(), String> {
@@ -181,8 +166,9 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, for network namespaces"]
 async fn a_minority_says_so_a_majority_goes_on_and_what_heals_is_whole() {
-    let Some(bridge) = Bridge::build(3) else { return };
+    let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::even());
@@ -206,8 +192,9 @@ async fn a_minority_says_so_a_majority_goes_on_and_what_heals_is_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, for network namespaces"]
 async fn one_way_cuts_and_a_link_that_is_cut_alone_stop_nobody_and_lose_nothing() {
-    let Some(bridge) = Bridge::build(3) else { return };
+    let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::even());

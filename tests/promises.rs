@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a panic fails the test")]
 
 mod harness;
+mod import_table;
 
 use std::collections::BTreeSet;
 

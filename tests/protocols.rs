@@ -6,20 +6,11 @@
 //!
 //! With `GOLDEN=write` the answers are written anew: read the difference before you commit it.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-#[path = "protocols/heartbeat.rs"]
 mod heartbeat;
-#[path = "protocols/losses.rs"]
 mod losses;
-#[path = "protocols/normalization.rs"]
 mod normalization;
-#[path = "protocols/rejections.rs"]
 mod rejections;
-#[path = "protocols/routes.rs"]
 mod routes;
-#[path = "protocols/tenants.rs"]
 mod tenants;
 
 use std::cell::Cell;
@@ -28,7 +19,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use harness::{SOON, World, wait_until};
+use crate::harness::{SOON, World, wait_until};
 use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
 use millpond_actors::testbed::dialect::{Dialect, Sample};
 use millpond_actors::testbed::observe::Source;
@@ -95,7 +86,7 @@ async fn stored(world: &World, from: &mut usize) -> String {
     for line in world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text().lines() {
         let record: Value = serde_json::from_str(line).unwrap();
         let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();
-        let time = if harness::now().abs_diff(time) < 600_000_000_000 { "now".to_owned() } else { time.to_string() };
+        let time = if crate::harness::now().abs_diff(time) < 600_000_000_000 { "now".to_owned() } else { time.to_string() };
         writeln!(shown, "\nstored {time} {}\n  {}\n  {}", record["line"], record["labels"], record["metadata"])
             .unwrap();
         *from += 1;
@@ -104,7 +95,7 @@ async fn stored(world: &World, from: &mut usize) -> String {
 }
 
 async fn play(world: &World, ports: &Ports, scene: &str) {
-    let mut files = harness::files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/protocols"), "txt");
+    let mut files = crate::harness::files(&crate::harness::repository().join("tests/golden/protocols"), "txt");
     let scene_of =
         |name: &str| ["secured", "limited", "alone"].into_iter().find(|word| name.contains(word)).unwrap_or_default();
     files.retain(|file| scene_of(file.file_name().unwrap().to_str().unwrap()) == scene);
@@ -188,7 +179,7 @@ async fn a_node_that_asks_who_sends_stores_nothing_of_strangers() {
 }
 
 fn body(dialect: Dialect, texts: &[String]) -> bytes::Bytes {
-    let sample = |text| Sample { time: harness::now(), service: "api", text, fields: Vec::new() };
+    let sample = |text| Sample { time: crate::harness::now(), service: "api", text, fields: Vec::new() };
     dialect.encode(&texts.iter().map(String::as_str).map(sample).collect::<Vec<_>>())
 }
 

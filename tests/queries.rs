@@ -1,10 +1,6 @@
 //! Queries as their clients meet them: a client that leaves, shards without a leader, many clients beside ingest, and
 //! the commands that search.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use harness::{Load, Producers, SOON, World, now, wait_until};
+use crate::harness::{Load, Producers, SOON, World, now, wait_until};
 
 /// How often a client leaves.
 const TIMES: usize = 20;

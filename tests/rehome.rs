@@ -1,14 +1,10 @@
 //! Nodes that go for good, nodes that come, and a node that is emptied: what they held is where it belongs, under load,
 //! and nobody who sends notices more than one attempt that failed.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use harness::{Load, Producers, REHOMED_WITHIN, SOON, Watch, World, wait_until};
+use crate::harness::{Load, Producers, REHOMED_WITHIN, SOON, Watch, World, wait_until};
 use millpond_actors::testbed::observe;
 use tokio::time::Instant;
 

@@ -211,6 +211,7 @@ fn rolling(old: &Path) -> [(u64, &Path); 5] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_uses_what_is_new_only_then() {
     for old in old_binaries() {
         let mut world = World::start_with(&old, |plan| plan.shards = 1).await;
@@ -259,9 +260,10 @@ impl World {
 
 /// The fixtures hold only the hashes of their tokens, so the released binary creates these.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_an_upgrade() {
     const SEARCH: &str = "/loki/api/v1/query_range?query=%7Bapp%3D~%22.%2B%22%7D";
-    let Some(old) = Release::of("08dfb7d").binary() else { return };
+    let old = Release::of("08dfb7d").binary();
     let mut world = World::start_with(&old, |plan| (plan.shards, plan.secure) = (1, true)).await;
     let writer = world.create_token(json!({"name": "writer", "roles": ["write"], "tenants": ["acme"]})).await;
     let reader = json!({"name": "reader", "roles": ["read"], "tenants": ["acme"], "select": "{app=~\"shown.*\"}"});
@@ -315,8 +317,9 @@ impl World {
 
 /// Runs for the oldest release only. After `upgrade finish` the steps are the same for every release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_cluster_of_a_release_is_secured_while_it_serves() {
-    let Some(old) = old_binaries().into_iter().next() else { return };
+    let old = old_binaries().remove(0);
     let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;

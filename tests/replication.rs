@@ -1,14 +1,10 @@
 //! Replicas that are made where there was none: elsewhere once a node has given up on one, and as many as are asked for while the
 //! cluster runs.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, Watch, World, metric, wait_until};
+use crate::harness::{Load, Producers, SOON, Watch, World, metric, wait_until};
 use millpond::id::ShardId;
 use millpond_api::tree::ActorState;
 use tokio::time::{Instant, sleep};

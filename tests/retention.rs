@@ -1,15 +1,11 @@
 //! Retention by real processes: segments whose time is over disappear on every node, also on one that was away; rules
 //! hide records at once; and a disk beyond its mark refuses ingest while everything else goes on.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use harness::{MILLPOND, SOON, World, files, now, wait_until};
+use crate::harness::{MILLPOND, SOON, World, files, now, wait_until};
 use millpond_actors::testbed::observe::{self, Source};
 use millpond_client::http::{Outcome, StreamBody, encode};
 

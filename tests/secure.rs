@@ -1,25 +1,17 @@
 //! Clusters whose nodes speak TLS and ask who is there: who gets in, who does not, what both sides say of it, and how a cluster that
 //! runs is secured while it serves.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-#[path = "secure/audit.rs"]
 mod audit;
-#[path = "secure/datadog.rs"]
 mod datadog;
-#[path = "secure/escalation.rs"]
 mod escalation;
-mod harness;
-#[path = "secure/revocation.rs"]
 mod revocation;
-#[path = "secure/tenant_label.rs"]
 mod tenant_label;
 
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, SOON, World, wait_until};
 use hyper::Method;
 use millpond_client::credentials::Credentials;
 use millpond_client::http::Client;
@@ -56,7 +48,7 @@ async fn holder(world: &World, request: Value) -> Credentials {
 }
 
 fn push(streams: &[(&str, &str, &str)]) -> String {
-    let at = harness::now().to_string();
+    let at = crate::harness::now().to_string();
     let stream =
         |(team, app, line): &(&str, &str, &str)| json!({"stream": {"team": team, "app": app}, "values": [[at, line]]});
     json!({ "streams": streams.iter().map(stream).collect::<Vec<_>>() }).to_string()

@@ -1,9 +1,5 @@
 //! One node and every command a person would try first.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
@@ -14,7 +10,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use serde_json::Value;
 
-use harness::{MILLPOND, World, now, wait_until};
+use crate::harness::{MILLPOND, World, now, wait_until};
 
 /// What is wrong with the records that a file gave, each as `expected.json` has it: text, time, level, fields, and a part of one.
 fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
@@ -57,7 +53,7 @@ async fn common_log_formats_get_their_time_level_and_fields() {
 
 async fn check_golden_files(directory: &str) {
     let world = World::start(1, "").await;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(directory);
+    let folder = crate::harness::repository().join("tests/golden").join(directory);
     let expected: Value = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
     let (mut wrong, began) = (String::new(), now());
     for (name, wanted) in expected.as_object().unwrap() {

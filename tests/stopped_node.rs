@@ -1,14 +1,10 @@
 //! A node frozen with SIGSTOP for ten seconds: writes go on, nobody hoards memory for it, and it catches up.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use harness::{Load, Producers, SOON, World};
+use crate::harness::{Load, Producers, SOON, World};
 
 /// How long the node is frozen.
 const FROZEN: Duration = Duration::from_secs(10);

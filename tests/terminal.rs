@@ -1,10 +1,6 @@
 //! The command line on a terminal: what fits it, what log text may do to it, pagers, Ctrl-C, readers that leave, and what
 //! errors say.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::fs::File;
 use std::io::Read as _;
 use std::os::fd::OwnedFd;
@@ -19,7 +15,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use unicode_width::UnicodeWidthStr as _;
 
-use harness::{MILLPOND, SOON, World, now};
+use crate::harness::{MILLPOND, SOON, World, now};
 
 /// Where nobody listens.
 const NOWHERE: &str = "http://127.0.0.1:1";

@@ -4,14 +4,10 @@
 //! The later build is the example `millpond-next`, which `cargo test` builds; by itself, `cargo build -p millpond --example
 //! millpond-next` does.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
+use crate::harness::{Load, MILLPOND, Producers, SOON, World, wait_until};
 use millpond::cluster::Build;
 use millpond::id::Level;
 use millpond_api::status::StatusReport;

@@ -8,4 +8,4 @@ fi
 MILLPOND_OLD="$(realpath "$1")"
 export MILLPOND_OLD
 cd "$(dirname "$0")/.."
-exec cargo test -p millpond --test released -- --nocapture a_cluster_of_a_release
+exec cargo test --workspace --test released -- --ignored --nocapture a_cluster_of_a_release

@@ -1,17 +1,13 @@
 //! What web pages may do that somebody visits beside a running node, and under which names the node answers: over raw
 //! sockets, with the headers that browsers send.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use harness::{World, now};
+use crate::harness::{World, now};
 
 const JSON: &str = "content-type: application/json";
 const FORM: &str = "content-type: application/x-www-form-urlencoded";

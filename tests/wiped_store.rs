@@ -1,16 +1,12 @@
 //! Nodes that come with another data folder than the cluster knows, or from elsewhere: none of them votes or is served,
 //! each says why and what to do, and one that lost its folder comes back whole.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-mod harness;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, SOON, World, wait_until};
 use hyper::StatusCode;
 use millpond::id::ReplicaId;
 use millpond_api::replicas::ReplicaStatus;

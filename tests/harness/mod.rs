@@ -5,6 +5,8 @@
 
 #![allow(dead_code, reason = "every test takes what it needs of the harness")]
 
+mod slots;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -45,6 +47,11 @@ pub struct World {
     pub client: Client,
     /// Where everything is; removed at the end.
     pub folder: TempDir,
+}
+
+/// Returns the root directory of the repository.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is in actors/cli")
 }
 
 /// Nanoseconds since the Unix epoch.
@@ -91,7 +98,8 @@ impl World {
         Self::of(Plan { nodes, secure: true, ..Plan::three(MILLPOND.into(), "".into()) })
     }
 
-    fn of(plan: Plan) -> Self {
+    pub fn of(plan: Plan) -> Self {
+        slots::acquire();
         let folder = tempfile::tempdir().unwrap();
         let cluster = LocalCluster::prepare(&Plan { folder: folder.path().to_owned(), ..plan }).unwrap();
         let client = Client::with(Duration::from_secs(15), cluster.credentials().unwrap());

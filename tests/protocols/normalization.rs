@@ -182,7 +182,7 @@ async fn a_structured_otlp_body_is_read_like_any_other_document() {
 async fn a_pod_has_the_same_names_through_every_agent() {
     let (mut world, ports) = listening(1, "", &[Forward, JsonLines]);
     world.start_all().await;
-    let golden = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/pods.json")).unwrap();
+    let golden = std::fs::read(crate::harness::repository().join("tests/golden/pods.json")).unwrap();
     let agents: Vec<Value> = serde_json::from_slice(&golden).unwrap();
     let query =
         r#"{service_name="web", namespace="prod", container="web"} |= "paid order 17" | pod="shop-7d9c5b6f4-x2k8p""#;

@@ -8,8 +8,8 @@
 //!
 //! The fixtures set no retention and their tokens do not expire, so they do not depend on today's date.
 //!
-//! The binaries are too large for the repository. `MILLPOND_RELEASED` names a directory that has `COMMIT/millpond-x86_64.zst` for each
-//! release. `MILLPOND_OLD` names a single binary instead.
+//! The binaries are too large for the repository. `MILLPOND_RELEASED` names a directory that has, for each release, the published
+//! `COMMIT/millpond-x86_64.zst` or the `COMMIT/millpond` that `build.sh` builds from git history. `MILLPOND_OLD` names a single binary instead.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -48,7 +48,7 @@ pub const RELEASES: [Release; 2] = [
 
 /// The directory of the fixtures.
 fn fixtures() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released")
+    crate::harness::repository().join("tests/released")
 }
 
 fn decompress(path: &Path) -> impl Read + use<> {
@@ -62,15 +62,11 @@ impl Release {
         RELEASES.iter().find(|release| release.commit == commit).expect("a commit in `RELEASES`")
     }
 
-    /// Its binary, or `None` if `MILLPOND_RELEASED` is not set.
-    pub fn binary(&self) -> Option<PathBuf> {
+    /// Returns the path of its binary.
+    pub fn binary(&self) -> PathBuf {
         // All binaries are written before a test runs any of them.
-        static UNPACKED: OnceLock<Option<PathBuf>> = OnceLock::new();
-        let Some(directory) = UNPACKED.get_or_init(unpack_binaries) else {
-            println!("MILLPOND_RELEASED is not set: {} was not run", self.commit);
-            return None;
-        };
-        Some(directory.join(self.commit))
+        static UNPACKED: OnceLock<PathBuf> = OnceLock::new();
+        UNPACKED.get_or_init(unpack_binaries).join(self.commit)
     }
 
     /// The records of its data directory, by shard and offset.
@@ -106,8 +102,9 @@ impl Release {
 }
 
 /// Unpacks the binaries into the build directory, and returns where they are.
-fn unpack_binaries() -> Option<PathBuf> {
-    let released = PathBuf::from(std::env::var_os("MILLPOND_RELEASED")?);
+fn unpack_binaries() -> PathBuf {
+    let released = std::env::var_os("MILLPOND_RELEASED");
+    let released = PathBuf::from(released.expect("run `tests/released/build.sh DIRECTORY` and set MILLPOND_RELEASED to it"));
     for entry in fs::read_dir(&released).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
         let listed = RELEASES.iter().any(|release| entry.file_name() == release.commit);
         assert!(listed, "{} is released: add it to `RELEASES`, with its fixtures", entry.path().display());
@@ -116,18 +113,22 @@ fn unpack_binaries() -> Option<PathBuf> {
     fs::create_dir_all(&directory).unwrap();
     for release in RELEASES.iter().filter(|release| !directory.join(release.commit).exists()) {
         let mut file = tempfile::NamedTempFile::new_in(&directory).unwrap();
-        io::copy(&mut decompress(&released.join(release.commit).join("millpond-x86_64.zst")), &mut file).unwrap();
+        let source = released.join(release.commit);
+        match File::open(source.join("millpond")) {
+            Ok(mut built) => io::copy(&mut built, &mut file).unwrap(),
+            Err(_) => io::copy(&mut decompress(&source.join("millpond-x86_64.zst")), &mut file).unwrap(),
+        };
         fs::set_permissions(file.path(), Permissions::from_mode(0o755)).unwrap();
         file.into_temp_path().persist(directory.join(release.commit)).unwrap();
     }
-    Some(directory)
+    directory
 }
 
 /// The binaries from which clusters are upgraded, oldest first.
 pub fn old_binaries() -> Vec<PathBuf> {
     match std::env::var_os("MILLPOND_OLD") {
         Some(binary) => vec![binary.into()],
-        None => RELEASES.iter().filter_map(Release::binary).collect(),
+        None => RELEASES.iter().map(Release::binary).collect(),
     }
 }
 
@@ -135,12 +136,9 @@ impl World {
     /// Starts a new cluster of `binary`, after `adjust` has changed the default plan of three nodes. That binary also creates the
     /// certificates of a secure plan.
     pub async fn start_with(binary: &Path, adjust: impl FnOnce(&mut Plan)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut plan = Plan::three(binary.to_owned(), folder.path().to_owned());
+        let mut plan = Plan::three(binary.to_owned(), PathBuf::new());
         adjust(&mut plan);
-        let cluster = LocalCluster::prepare(&plan).unwrap();
-        let client = Client::with(Duration::from_secs(15), cluster.credentials().unwrap());
-        let mut world = Self { cluster, client, folder };
+        let mut world = Self::of(plan);
         world.start_all().await;
         world
     }

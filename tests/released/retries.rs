@@ -27,8 +27,9 @@ async fn send_all(world: &World, round: &str, time: i64) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn a_retry_across_the_upgrade_or_back_loses_no_record() {
-    let Some(old) = Release::of("08dfb7d").binary() else { return };
+    let old = Release::of("08dfb7d").binary();
     let (mut world, time) = (World::start_with(&old, |plan| (plan.nodes, plan.shards) = (1, 1)).await, now());
     let push = Dialect::Loki.encode(&[Sample { time, service: "api", text: "pushed", fields: Vec::new() }]);
     let push = async |world: &World| {

@@ -21,8 +21,9 @@ async fn search(world: &World, id: u64, path: &str) -> (u16, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
 async fn the_tenant_label_is_refused_until_the_upgrade_is_finished() {
-    let Some(old) = Release::of("08dfb7d").binary() else { return };
+    let old = Release::of("08dfb7d").binary();
     let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
     for tenant in ["a", "b"] {
         let push = streams((0..20).map(|at| format!("app-{tenant}{at}")));

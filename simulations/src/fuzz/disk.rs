@@ -535,7 +535,10 @@ fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let decoded = Command::decode(&bytes);
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     for index in 1..3 {
-        let applied = shard.apply(Index(index), Term(1), &bytes).map_err(|error| error.to_string())?;
+        let applied = match (shard.apply(Index(index), Term(1), &bytes), &decoded) {
+            (Err(ShardError::UnknownCommand { .. }), Err(ShardError::UnknownCommand { .. })) => return Ok(()),
+            (applied, _) => applied.map_err(|error| error.to_string())?,
+        };
         // An entry of no bytes is no command: a new leader begins with one.
         if !bytes.is_empty() && matches!(applied, Applied::Malformed) == decoded.is_ok() {
             return Err(format!("it decodes to {decoded:?} and is applied as {applied:?}"));

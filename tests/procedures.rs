@@ -1,9 +1,5 @@
 //! Every procedure of `docs/SECURITY.md`, run on three secured nodes with the commands that the page has.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
-
-#[path = "../harness/mod.rs"]
-mod harness;
 mod page;
 
 use std::collections::BTreeMap;
@@ -12,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures_util::StreamExt as _;
-use harness::{Load, Producers, SOON, World, wait_until};
+use crate::harness::{Load, Producers, SOON, World, wait_until};
 use millpond_actors::testbed::local::reserve_ports;
 use millpond_actors::testbed::observe::is_ready;
 use millpond_actors::tls::client_config;
@@ -132,7 +128,7 @@ async fn open_streams(shell: &Shell) -> Vec<TlsStream<TcpStream>> {
          transfer-encoding: chunked\r\n\r\n{:x}\r\n{entry}\r\n",
         entry.len()
     );
-    let forward = ("app", harness::now() / 1_000_000_000, BTreeMap::from([("message", "open forward")]));
+    let forward = ("app", crate::harness::now() / 1_000_000_000, BTreeMap::from([("message", "open forward")]));
     let forward = rmp_serde::to_vec(&forward).unwrap();
     let syslog = b"<14>1 - host app - - - open syslog\n";
     let mut streams = Vec::new();
@@ -309,5 +305,5 @@ async fn certificates_are_renewed_by_the_authority_that_the_key_belongs_to() {
         .run("millpond certs rotate\nmillpond certs revoke tls/admin.pem\nmillpond certs renew\nmillpond certs retire")
         .await;
     assert_eq!(shell.read("tls/authority.pem").matches("BEGIN CERTIFICATE").count(), 2);
-    assert!(harness::files(&shell.file("tls/replaced"), ".key").is_empty());
+    assert!(crate::harness::files(&shell.file("tls/replaced"), ".key").is_empty());
 }

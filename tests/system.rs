@@ -1,0 +1,28 @@
+//! Black-box tests that run the `millpond` binary as real processes.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
+
+mod backup;
+mod bad_input;
+mod copies;
+mod crash_actor;
+mod crowd;
+mod damage;
+mod harness;
+mod kill_and_restart;
+mod loki_api;
+mod mistakes;
+mod partitions;
+mod procedures;
+mod protocols;
+mod queries;
+mod rehome;
+mod replication;
+mod retention;
+mod secure;
+mod smoke;
+mod stopped_node;
+mod terminal;
+mod upgrade;
+mod web_pages;
+mod wiped_store;
