@@ -7,8 +7,8 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
 use crate::harness::{Load, Producers, SOON, World, wait_until};
+use futures_util::StreamExt as _;
 use millpond_actors::testbed::local::reserve_ports;
 use millpond_actors::testbed::observe::is_ready;
 use millpond_actors::tls::client_config;

@@ -18,8 +18,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use crate::harness::{SOON, World, wait_until};
+use futures_util::future::join_all;
 use millpond::config::ListenerProtocol::{self, Forward, Gelf, GelfUdp, JsonLines, Syslog, SyslogUdp};
 use millpond_actors::testbed::dialect::{Dialect, Sample};
 use millpond_actors::testbed::observe::Source;
@@ -86,7 +86,8 @@ async fn stored(world: &World, from: &mut usize) -> String {
     for line in world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text().lines() {
         let record: Value = serde_json::from_str(line).unwrap();
         let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();
-        let time = if crate::harness::now().abs_diff(time) < 600_000_000_000 { "now".to_owned() } else { time.to_string() };
+        let time =
+            if crate::harness::now().abs_diff(time) < 600_000_000_000 { "now".to_owned() } else { time.to_string() };
         writeln!(shown, "\nstored {time} {}\n  {}\n  {}", record["line"], record["labels"], record["metadata"])
             .unwrap();
         *from += 1;

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
-use millpond_decode::normalize::{Normalizer, RawRecord, Repair, Source, fit};
-use millpond_decode::reader::{Entry, FileOptions, Manner, Reader, sniff};
 use millpond_base::record::Text;
 use millpond_base::time::{Moment, Zone};
+use millpond_decode::normalize::{Normalizer, RawRecord, Repair, Source, fit};
+use millpond_decode::reader::{Entry, FileOptions, Manner, Reader, sniff};
 
 /// The size of the read buffer.
 pub const PIECE_BYTES: usize = 1 << 16;

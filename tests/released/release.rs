@@ -104,7 +104,8 @@ impl Release {
 /// Unpacks the binaries into the build directory, and returns where they are.
 fn unpack_binaries() -> PathBuf {
     let released = std::env::var_os("MILLPOND_RELEASED");
-    let released = PathBuf::from(released.expect("run `tests/released/build.sh DIRECTORY` and set MILLPOND_RELEASED to it"));
+    let released =
+        PathBuf::from(released.expect("run `tests/released/build.sh DIRECTORY` and set MILLPOND_RELEASED to it"));
     for entry in fs::read_dir(&released).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
         let listed = RELEASES.iter().any(|release| entry.file_name() == release.commit);
         assert!(listed, "{} is released: add it to `RELEASES`, with its fixtures", entry.path().display());
