@@ -19,7 +19,6 @@ pub mod backup;
 pub mod config;
 pub mod consensus;
 pub mod link;
-pub mod transfer;
 
 pub use millpond_base::{
     access, class, entry, id, label, limits, matcher, memory, merging, mutant, record, retention, routing, time,
@@ -31,4 +30,4 @@ pub use millpond_decode::{normalize, protocol, reader};
 pub use millpond_placement as placement;
 pub use millpond_query as query;
 pub use millpond_shard as shard;
-pub use millpond_storage as storage;
+pub use millpond_storage::{self as storage, transfer};

@@ -15,7 +15,6 @@ mod tenants;
 
 use std::cell::Cell;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::time::Duration;
 
 use crate::harness::{SOON, World, wait_until};

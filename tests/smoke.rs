@@ -1,7 +1,6 @@
 //! One node and every command a person would try first.
 
 use std::fs;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 

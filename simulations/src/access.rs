@@ -156,7 +156,8 @@ pub(crate) async fn press(nodes: Vec<Arc<Node>>, observed: Arc<Observed>, told: 
         let_in += bytes;
         let most = allowed(rate, since.elapsed(), lives.len());
         if let_in > most {
-            observed.violation(format_args!("limits: {let_in} bytes of a tenant were admitted, but the limit is {most}"));
+            observed
+                .violation(format_args!("limits: {let_in} bytes of a tenant were admitted, but the limit is {most}"));
             return;
         }
     }

@@ -145,15 +145,9 @@ pub struct Timed {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
     /// A node loses power and restarts. Unsynced writes may be lost, kept, truncated or torn.
-    Crash {
-        node: u64,
-        down_ms: u64,
-    },
+    Crash { node: u64, down_ms: u64 },
     /// A node's process is killed and restarts. No written data is lost.
-    Kill {
-        node: u64,
-        down_ms: u64,
-    },
+    Kill { node: u64, down_ms: u64 },
     /// A node loses power in the middle of an upcoming disk operation, such as a write, sync or rename.
     PowerOffAfter {
         node: u64,
@@ -178,9 +172,7 @@ pub enum Fault {
     },
     /// A node restarts with an empty disk and the same id, as soon as every shard can tolerate that. It must not participate or vote until
     /// an operator accepts its new data directory.
-    Wipe {
-        node: u64,
-    },
+    Wipe { node: u64 },
     /// A node's data directory is copied, the node keeps running, and the stale copy is later restored over it. The restore waits until
     /// every peer has recorded a later generation and every shard can tolerate the loss. The node must quarantine the stale copy, and then
     /// behaves like a wiped node.
@@ -190,18 +182,12 @@ pub enum Fault {
         after_ms: u64,
     },
     /// A node restarts without its WAL, as soon as every shard can tolerate that. It must refuse to start, and then gets an empty disk.
-    LoseLog {
-        node: u64,
-    },
+    LoseLog { node: u64 },
     /// A node restarts with a different shard count in its configuration. It must refuse to start.
-    OtherShards {
-        node: u64,
-    },
+    OtherShards { node: u64 },
     /// A second process starts on another host with a stale copy of a node's data directory, once every peer has recorded a later
     /// generation than the copy's. The second process must exit.
-    Clone {
-        node: u64,
-    },
+    Clone { node: u64 },
     /// An actor panics.
     Panic {
         node: u64,
@@ -211,11 +197,7 @@ pub enum Fault {
         times: u32,
     },
     /// Drops all frames in one direction between two nodes.
-    Cut {
-        from: u64,
-        to: u64,
-        for_ms: u64,
-    },
+    Cut { from: u64, to: u64, for_ms: u64 },
     /// Drops all frames between a set of nodes and the rest, in both directions.
     Partition {
         /// The nodes on one side of the partition.
@@ -246,16 +228,9 @@ pub enum Fault {
         down_ms: u64,
     },
     /// A node's disk has no free space.
-    FullDisk {
-        node: u64,
-        for_ms: u64,
-    },
+    FullDisk { node: u64, for_ms: u64 },
     /// Every disk operation of a node takes `factor` times as long.
-    SlowDisk {
-        node: u64,
-        factor: u32,
-        for_ms: u64,
-    },
+    SlowDisk { node: u64, factor: u32, for_ms: u64 },
     /// Flips a bit in a file on disk.
     FlipBit {
         node: u64,

@@ -82,7 +82,9 @@ pub(crate) fn keep(folder: &Path, prefix: &str, case: &Case) -> Result<PathBuf> 
 pub(crate) fn write(path: &Path, case: &Case) -> Result<()> {
     let text = serde_json::to_string_pretty(case).expect("a case is plain data") + "\n";
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    folder.map_or(Ok(()), fs::create_dir_all).with_context(|| format!("creating the parent directory of {}", path.display()))?;
+    folder
+        .map_or(Ok(()), fs::create_dir_all)
+        .with_context(|| format!("creating the parent directory of {}", path.display()))?;
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
 

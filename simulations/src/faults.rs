@@ -218,7 +218,11 @@ impl Victims {
                 for _ in 0..times {
                     if let Some(up) = node.up() {
                         let crashed = up.site.tree.crash(&actor);
-                        observed.trace.line(format_args!("n{} injected a panic into {actor}: {}", node.id, crashed.is_ok()));
+                        observed.trace.line(format_args!(
+                            "n{} injected a panic into {actor}: {}",
+                            node.id,
+                            crashed.is_ok()
+                        ));
                     }
                     sleep(PANICS_APART).await;
                 }

@@ -70,8 +70,7 @@ impl Groups {
     /// because they come from the incarnation that is stopping.
     pub fn takes_part(&self, node: u64, shard: &str, now: Duration) -> Option<String> {
         let outside = self.outside.get(&node).is_some_and(|since| *since < now);
-        outside
-            .then(|| format!("outside: node {node} participates in {shard}, but was never added to the cluster"))
+        outside.then(|| format!("outside: node {node} participates in {shard}, but was never added to the cluster"))
     }
 
     /// Records that a replica started. Returns a violation if its id was used in another data directory.
@@ -79,7 +78,9 @@ impl Groups {
         let store = *self.stores.get(&node)?;
         let first = *self.homes.entry((shard.to_owned(), id)).or_insert(store);
         let other = first != store;
-        other.then(|| format!("identity: replica {id} of {shard} was started in two data directories, the second on node {node}"))
+        other.then(|| {
+            format!("identity: replica {id} of {shard} was started in two data directories, the second on node {node}")
+        })
     }
 
     /// Records the configuration that a replica reports at a log index. Returns any violation, and whether this is the first report of a
@@ -89,7 +90,9 @@ impl Groups {
         if let Some(known) = group.get(&index) {
             let other = *known != members;
             let wrong = || {
-                format!("members: the configuration of {shard} at entry {index} is {known:?}, but node {node} reports {members:?}")
+                format!(
+                    "members: the configuration of {shard} at entry {index} is {known:?}, but node {node} reports {members:?}"
+                )
             };
             return (other.then(wrong), false);
         }
@@ -128,7 +131,11 @@ impl Groups {
     pub fn left(&self, shard: &str, id: u64) -> Option<String> {
         let (at, last) = self.configurations.get(shard)?.last_key_value()?;
         let votes = last.voters.contains(&id) || last.outgoing.contains(&id);
-        votes.then(|| format!("placement: replica {id} of {shard} was removed from its node, but is a voter at entry {at}: {last:?}"))
+        votes.then(|| {
+            format!(
+                "placement: replica {id} of {shard} was removed from its node, but is a voter at entry {at}: {last:?}"
+            )
+        })
     }
 
     /// Returns true if any group is in a joint configuration.
@@ -158,7 +165,9 @@ impl Groups {
                 rare.push("rehoming overlapped another fault");
             }
         }
-        let wrong = joint.then(|| format!("placement: move {id} of {shard} completed before its group left the joint configuration"));
+        let wrong = joint.then(|| {
+            format!("placement: move {id} of {shard} completed before its group left the joint configuration")
+        });
         (rare, wrong)
     }
 
@@ -212,7 +221,11 @@ mod tests {
         assert!(groups.members("shard-0", 9, learner.clone(), "3").0.unwrap().starts_with("members: "));
         assert_eq!(groups.begins("shard-0", 8, &learner, "4"), None);
         assert_eq!(groups.begins("shard-0", 6, &joint, "4"), None, "no configuration is known at that index");
-        assert_eq!(groups.begins("shard-0", 8, &Configuration::default(), "4"), None, "the replica learns its configuration from the Raft log");
+        assert_eq!(
+            groups.begins("shard-0", 8, &Configuration::default(), "4"),
+            None,
+            "the replica learns its configuration from the Raft log"
+        );
         assert_eq!(groups.begins("shard-0", 0, &configuration(&[1, 2, 3], &[], &[]), "1"), None);
         assert!(groups.begins("shard-0", 0, &joint, "2").is_some(), "differs from the group's initial configuration");
         assert!(groups.begins("shard-0", 8, &joint, "4").unwrap().contains("entry 7"));

@@ -29,7 +29,9 @@ pub(crate) async fn watch(nodes: Vec<Arc<Node>>, observed: Arc<Observed>) {
                 let (used, planned) = (account.used(), account.planned());
                 if used > planned {
                     let node = node.id;
-                    observed.violation(format_args!("memory: {what} on node {node} use {used} bytes, but the limit is {planned}"));
+                    observed.violation(format_args!(
+                        "memory: {what} on node {node} use {used} bytes, but the limit is {planned}"
+                    ));
                     return;
                 }
             }

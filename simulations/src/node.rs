@@ -242,7 +242,10 @@ impl Node {
     pub fn known(&self) -> Arc<Cluster> {
         let state = self.state();
         let now = state.up.as_ref().map(|up| Arc::clone(&up.site.board.cluster().borrow()));
-        now.into_iter().chain([Arc::clone(&state.known)]).max_by_key(|known| known.applied()).expect("the iterator is not empty")
+        now.into_iter()
+            .chain([Arc::clone(&state.known)])
+            .max_by_key(|known| known.applied())
+            .expect("the iterator is not empty")
     }
 
     /// Starts a spare node. Returns false if it was already started.
@@ -486,7 +489,10 @@ impl Node {
                 // Actors write the registry, so their supervisors give up after a disk failure.
                 if !state.panics && !sync_failed {
                     drop(state);
-                    self.observed.violation(format_args!("the supervision tree of node {} stopped unexpectedly: {why}", self.id));
+                    self.observed.violation(format_args!(
+                        "the supervision tree of node {} stopped unexpectedly: {why}",
+                        self.id
+                    ));
                 }
             }
         }
@@ -496,7 +502,8 @@ impl Node {
     fn check_level(&self, known: &Cluster) {
         if self.is_older() && known.level() > Level::FIRST {
             let (id, level) = (self.id, known.level());
-            self.observed.violation(format_args!("level: node {id} runs an older build but applied cluster version {level}"));
+            self.observed
+                .violation(format_args!("level: node {id} runs an older build but applied cluster version {level}"));
         }
     }
 

@@ -241,14 +241,18 @@ impl Operators {
     }
 
     fn transfer(&self, cluster: &Cluster, shard: ShardId, pick: u64) -> Attempt {
-        let Some(placement) = cluster.placement(shard) else { return Attempt::Again("the shard has not been placed yet".to_owned()) };
+        let Some(placement) = cluster.placement(shard) else {
+            return Attempt::Again("the shard has not been placed yet".to_owned());
+        };
         let leads = |up: &Up| up.site.board.standing(shard).is_some_and(|standing| standing.role == Role::Leader);
         let Some(leader) = self.nodes.iter().filter_map(|node| node.up()).find(leads) else {
             return Attempt::Again("the shard has no leader".to_owned());
         };
         let others: Vec<NodeId> =
             placement.replicas.keys().copied().filter(|node| *node != leader.site.env.node).collect();
-        let Some(to) = counted(&others, pick) else { return Attempt::Refused("the shard has no other replica".to_owned()) };
+        let Some(to) = counted(&others, pick) else {
+            return Attempt::Refused("the shard has no other replica".to_owned());
+        };
         let replica = leader.site.board.replica(shard);
         if replica.is_some_and(|replica| replica.cast(ReplicaMessage::Transfer(to)).is_ok()) {
             Attempt::Done
@@ -271,7 +275,8 @@ fn counted(nodes: &[NodeId], pick: u64) -> Option<NodeId> {
 
 /// Returns the command that moves a replica of a shard to a node that has none.
 fn requested(cluster: &Cluster, shard: ShardId, pick: u64) -> Result<Command, Attempt> {
-    let placement = cluster.placement(shard).ok_or_else(|| Attempt::Again("the shard has not been placed yet".to_owned()))?;
+    let placement =
+        cluster.placement(shard).ok_or_else(|| Attempt::Again("the shard has not been placed yet".to_owned()))?;
     let from: Vec<NodeId> = placement.replicas.keys().copied().collect();
     let able = cluster.members().iter().filter(|(_, member)| member.state == MemberState::Active);
     let to: Vec<NodeId> = able.map(|(node, _)| *node).filter(|node| !placement.replicas.contains_key(node)).collect();

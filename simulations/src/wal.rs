@@ -278,7 +278,10 @@ impl World {
         }
         ensure!(matches!(error, StorageError::Io { .. }), "unexpected error: {error}");
         let again = self.wal().flush();
-        ensure!(matches!(again, Err(StorageError::Poisoned)), "the WAL should be poisoned after {error}, but a flush returned {again:?}");
+        ensure!(
+            matches!(again, Err(StorageError::Poisoned)),
+            "the WAL should be poisoned after {error}, but a flush returned {again:?}"
+        );
         self.summary.syncs_failed += 1;
         self.crash(true)
     }
@@ -380,8 +383,10 @@ impl World {
                 let Some(base) = self.last_group.matching(&found) else {
                     let (base, steps) = (describe(&self.last_group.base.as_loaded()), &self.last_group.steps);
                     let found = describe(&found);
-                    bail!("the bit flip at offset {offset} of {path} was not detected: {found}\nearlier state: {base}\nlater steps: \
-                     {steps:?}")
+                    bail!(
+                        "the bit flip at offset {offset} of {path} was not detected: {found}\nearlier state: {base}\nlater steps: \
+                     {steps:?}"
+                    )
                 };
                 self.story = Story { base, steps: Vec::new() };
                 self.last_group = Story { base: self.story.base.clone(), steps: Vec::new() };
@@ -395,7 +400,10 @@ impl World {
                 let named =
                     matches!(&error, StorageError::Damaged { file, offset: at, .. } if *file == path && *at <= offset);
                 let missing = matches!(error, StorageError::Missing { .. });
-                ensure!((named || missing) && error.class() == Class::Fatal, "wrong error for a bit flip at offset {offset} of {path}: {error}");
+                ensure!(
+                    (named || missing) && error.class() == Class::Fatal,
+                    "wrong error for a bit flip at offset {offset} of {path}: {error}"
+                );
                 self.summary.refused += 1;
                 self.mend(&path, offset, bit)
             }

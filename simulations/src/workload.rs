@@ -262,9 +262,10 @@ impl Writer {
                 // Real clients drop data that is rejected permanently.
                 Some(Answer { status: StatusCode::BAD_REQUEST, body, .. }) => {
                     let why = String::from_utf8_lossy(&body);
-                    workload
-                        .observed
-                        .violation(format_args!("refused: a valid record of client {} was rejected: {why}", self.client));
+                    workload.observed.violation(format_args!(
+                        "refused: a valid record of client {} was rejected: {why}",
+                        self.client
+                    ));
                     break Outcome::Maybe;
                 }
                 // Some of the records may have been stored.

@@ -204,7 +204,8 @@ impl World {
                     settled = true;
                 }
                 Some(missing) if Instant::now() >= calm + patience + settling => {
-                    self.observed.violation(format_args!("calm: not converged {patience:?} after the last fault: {missing}"));
+                    self.observed
+                        .violation(format_args!("calm: not converged {patience:?} after the last fault: {missing}"));
                     return;
                 }
                 Some(_) => sleep(LOOK).await,
@@ -228,7 +229,10 @@ impl World {
             let Some(up) = node.up() else { return Some(format!("node {} is down", node.id)) };
             let (knows, latest) = (up.site.board.cluster().borrow().applied(), cluster.applied());
             if knows != latest {
-                return Some(format!("node {} has applied metadata up to {knows}, but the latest is {latest}", node.id));
+                return Some(format!(
+                    "node {} has applied metadata up to {knows}, but the latest is {latest}",
+                    node.id
+                ));
             }
         }
         let misplaced = membership::misplaced(&cluster, &self.nodes);
@@ -246,7 +250,10 @@ impl World {
             let placed = cluster.placement(shard).and_then(|placement| placement.replicas.get(&node.id)).copied();
             if standing.replica != placed {
                 let runs = standing.replica;
-                return Some(format!("node {} runs replica {runs:?} of {shard}, but the placement has {placed:?}", node.id));
+                return Some(format!(
+                    "node {} runs replica {runs:?} of {shard}, but the placement has {placed:?}",
+                    node.id
+                ));
             }
             ends.push((standing.next_offset, node.id, standing.role == Role::Leader));
         }
@@ -312,7 +319,10 @@ impl World {
             // Rebalancing may have moved the replica in the meantime.
             None if !membership::holds(&membership::latest(&self.nodes), node, shard) => {}
             None => {
-                self.observed.violation(format_args!("read: node {} cannot read its replica of {shard} after convergence", node.id));
+                self.observed.violation(format_args!(
+                    "read: node {} cannot read its replica of {shard} after convergence",
+                    node.id
+                ));
             }
         }
         None
@@ -326,7 +336,8 @@ impl World {
         sleep(SETTLE).await;
         let left = ractor::registry::get_all_pids().len().saturating_sub(self.actors_before);
         if left > 0 {
-            self.observed.violation(format_args!("leak: {left} actors are still running after their nodes were killed"));
+            self.observed
+                .violation(format_args!("leak: {left} actors are still running after their nodes were killed"));
         }
     }
 }
@@ -412,7 +423,9 @@ fn config(case: &Case, id: u64) -> Config {
     let cluster = ClusterFile::parse(&text, "cluster.toml").expect("the generated cluster file is valid");
     let node = format!("cluster = \"cluster.toml\"\nid = {id}\nfault_injection = true\n");
     let node = NodeFile::parse(&node, "node.toml").expect("the generated node file is valid");
-    let mut config = node.resolve("node.toml", Some((cluster, "cluster.toml"))).expect("the generated node and cluster files are consistent");
+    let mut config = node
+        .resolve("node.toml", Some((cluster, "cluster.toml")))
+        .expect("the generated node and cluster files are consistent");
     // Below the minimum that the configuration allows, so that a short run seals often.
     config.node.limits.head_bytes_max = ByteSize(case.knobs.head_bytes_max);
     // Some nodes reject writes at a disk watermark, the others only when the WAL runs out of space.

@@ -2,8 +2,6 @@
 //!
 //! The failing case loses two of three nodes. No cluster can survive that, so the simulation must report a violation.
 
-#![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -56,7 +54,9 @@ fn a_short_sweep_passes_and_reports_coverage() {
     let out = folder.path().to_str().unwrap();
     let said = expect(&simulations(&["sweep", "--seeds", "0..2", "--jobs", "2", "--out", out]), 0);
     assert!(
-        said.starts_with("seeds      2 of 0..2, 3 nodes\noutcome    2 passed, 0 violated an invariant, 0 died, 0 hung\n"),
+        said.starts_with(
+            "seeds      2 of 0..2, 3 nodes\noutcome    2 passed, 0 violated an invariant, 0 died, 0 hung\n"
+        ),
         "{said}"
     );
     assert!(said.contains("\nseen       ") && said.contains("\ncpu        "), "{said}");

@@ -15,8 +15,11 @@ fn tried(target: Target, inputs: u64) -> Vec<Tried> {
         };
         (0..inputs).map(one).collect()
     };
-    let fuzzing = thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("the fuzz thread starts");
-    fuzzing.join().unwrap_or_else(|said| panic!("{}", said.downcast_ref::<String>().map_or("panic without a message", String::as_str)))
+    let fuzzing =
+        thread::Builder::new().name(THREAD.to_owned()).stack_size(8 << 20).spawn(run).expect("the fuzz thread starts");
+    fuzzing.join().unwrap_or_else(|said| {
+        panic!("{}", said.downcast_ref::<String>().map_or("panic without a message", String::as_str))
+    })
 }
 
 /// Runs the first inputs. At least `percent` percent must be accepted, covering at least `kinds` kinds of input.

@@ -455,7 +455,9 @@ fn general(small: &Small) -> bool {
                     during.push((begun, call));
                     after.push(response);
                 }
-                (Span::Before | Span::Call | Span::Since, _, _) => panic!("{operation:?} has steps but no start or end event"),
+                (Span::Before | Span::Call | Span::Since, _, _) => {
+                    panic!("{operation:?} has steps but no start or end event")
+                }
             }
         }
     }
@@ -517,5 +519,8 @@ fn the_count_check_has_no_false_positives() {
         broken += u64::from(violations.iter().any(|violation| violation.starts_with("count:")));
         passed += u64::from(violations.is_empty() && !sound);
     }
-    assert!(broken > CASES / 200 && passed < broken, "{broken} histories were rejected for a count, {passed} invalid ones were accepted");
+    assert!(
+        broken > CASES / 200 && passed < broken,
+        "{broken} histories were rejected for a count, {passed} invalid ones were accepted"
+    );
 }

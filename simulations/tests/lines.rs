@@ -28,12 +28,14 @@ const BATCHES_PER_SEGMENT: usize = 9;
 type Line = (String, String);
 
 fn sealed(disk: &dyn Disk, job: &SealJob) -> Arc<Segment> {
-    let mut writer = SegmentWriter::create(disk, SHARD, job.offsets().expect("the job has records").0).expect("in memory");
+    let mut writer =
+        SegmentWriter::create(disk, SHARD, job.offsets().expect("the job has records").0).expect("in memory");
     let proof = job.encode(|block| {
         writer.push(&block.bytes, block.summary, &block.streams).expect("in memory");
         Ok::<_, ShardError>(())
     });
-    let meta = writer.finish(proof.expect("the seal is verified").expect("the job has records").digest).expect("in memory");
+    let meta =
+        writer.finish(proof.expect("the seal is verified").expect("the job has records").digest).expect("in memory");
     Arc::new(Segment::open(disk, SHARD, &meta).expect("the segment was just written"))
 }
 
@@ -58,7 +60,9 @@ fn segments(disk: &dyn Disk, lines: &[Line]) -> Vec<Arc<Segment>> {
         let sub = SubBatch { key: Key(number as u128), body: 0, part: 0, restored: false, streams_max: None, batch };
         apply(&mut shard, Command::encode_batch(&[sub]));
         if (number + 1) % BATCHES_PER_SEGMENT == 0 || (number + 1) * LINES_PER_BATCH >= lines.len() {
-            let Applied::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else { panic!("expected a seal job") };
+            let Applied::Seal(job) = apply(&mut shard, Command::encode_seal(Index(0))) else {
+                panic!("expected a seal job")
+            };
             segments.push(sealed(disk, &job));
             shard.sealed(job.position().index);
         }
@@ -86,11 +90,9 @@ fn hold(segments: &[Arc<Segment>], lines: &[Line]) {
 }
 
 #[test]
+#[ignore = "needs a file of log lines, named by MILLPOND_LINES"]
 fn every_line_round_trips_through_sealing_and_compaction() {
-    let Some(path) = std::env::var_os(FILE) else {
-        println!("skipped: set {FILE} to the path of an NDJSON file");
-        return;
-    };
+    let path = std::env::var_os(FILE).unwrap_or_else(|| panic!("set {FILE} to an NDJSON file of log lines"));
     let text = std::fs::read_to_string(path).unwrap();
     let field =
         |line: &str, name: &str| serde_json::from_str::<Value>(line).ok()?.get(name)?.as_str().map(str::to_owned);

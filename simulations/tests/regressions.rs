@@ -1,7 +1,5 @@
 //! Replays plans that exposed bugs. Each test describes its bug and the fix.
 
-#![allow(clippy::unwrap_used, reason = "tests may panic on failure")]
-
 use std::path::Path;
 use std::process::Command;
 

@@ -13,4 +13,5 @@ pub mod segment;
 pub mod snapshot;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 pub mod wal;

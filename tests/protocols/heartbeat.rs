@@ -4,8 +4,8 @@ use millpond_actors::testbed::dialect::Dialect;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::harness::{SOON, wait_until};
 use super::{Forward, body, listening};
+use crate::harness::{SOON, wait_until};
 
 async fn connected(address: &str) -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();

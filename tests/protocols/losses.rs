@@ -8,8 +8,8 @@ use millpond_actors::testbed::dialect::{Dialect, Sample};
 use millpond_actors::testbed::ports::exchange;
 use serde_json::{Value, json};
 
-use super::harness::{MILLPOND, SOON, World, metric, now, wait_until};
 use super::{Forward, Syslog, listening};
+use crate::harness::{MILLPOND, SOON, World, metric, now, wait_until};
 
 async fn count(world: &World, selector: &str) -> u64 {
     let query =

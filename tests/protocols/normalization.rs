@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::Path;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
@@ -12,8 +11,8 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::harness::{MILLPOND, SOON, World, now, wait_until};
 use super::listening;
+use crate::harness::{MILLPOND, SOON, World, now, wait_until};
 
 /// 2026-12-21T20:00:00Z.
 const AT: i64 = 1_797_883_200 * SECOND;

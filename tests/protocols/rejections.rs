@@ -9,8 +9,8 @@ use millpond_actors::testbed::ports::{Ports, exchange};
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
-use super::harness::{SOON, World, metric, now, wait_until};
 use super::{Forward, Gelf, GelfUdp, ListenerProtocol, Syslog, SyslogUdp, listening};
+use crate::harness::{SOON, World, metric, now, wait_until};
 
 const HOUR: i64 = 3_600_000_000_000;
 

@@ -7,8 +7,8 @@ use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
 use millpond_actors::testbed::dialect::{Dialect, Sample};
 use serde_json::json;
 
-use super::harness::{World, now};
 use super::listening;
+use crate::harness::{World, now};
 
 const JSON: &str = "application/json";
 

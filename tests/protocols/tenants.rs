@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use super::harness::{SOON, World, now, wait_until};
+use crate::harness::{SOON, World, now, wait_until};
 
 const LABEL: &str = "__tenant_id__";
 

@@ -17,12 +17,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use millpond::id::Level;
 use millpond_actors::host::settings;
-use millpond_actors::testbed::local::{LocalCluster, Plan};
-use millpond_client::http::Client;
+use millpond_actors::testbed::local::Plan;
 use serde_json::Value;
 
 use crate::harness::{MILLPOND, SOON, World};

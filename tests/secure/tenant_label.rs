@@ -7,7 +7,7 @@ async fn a_token_selector_hides_the_same_streams_in_a_search_of_several_tenants(
     let mut world = World::secure(1);
     world.start_all().await;
     for tenant in ["acme", "globex"] {
-        let values = |line: &str| json!([[harness::now().to_string(), format!("{line} of {tenant}")]]);
+        let values = |line: &str| json!([[crate::harness::now().to_string(), format!("{line} of {tenant}")]]);
         let streams = json!({"streams": [
             {"stream": {"team": "a"}, "values": values("shown")},
             {"stream": {"team": "b", "__tenant_id__": "secret"}, "values": values("hidden")},

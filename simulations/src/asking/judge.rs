@@ -201,7 +201,9 @@ fn in_place(rows: Vec<Selected>, streams: &[Stream]) -> Result<(), String> {
 }
 
 fn numbers(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) -> Result<Judged, String> {
-    let What::Query { drawn, grows, .. } = &question.what else { return Err("the request is not a LogQL query".to_owned()) };
+    let What::Query { drawn, grows, .. } = &question.what else {
+        return Err("the request is not a LogQL query".to_owned());
+    };
     let possible = || known.records.iter().map(|(record, _)| *record);
     let certain = || known.records.iter().filter(|(_, certain)| *certain).map(|(record, _)| *record);
     let same = known.records.iter().all(|(_, certain)| *certain);
@@ -218,7 +220,9 @@ fn numbers(question: &Question, heard: Result<&Heard, &str>, known: &Known<'_>) 
         }
         (Ok(heard), _, _) => heard,
     };
-    let Found::Numbers(found) = &heard.found else { return Err(format!("expected a metric result, but got {:?}", heard.found)) };
+    let Found::Numbers(found) = &heard.found else {
+        return Err(format!("expected a metric result, but got {:?}", heard.found));
+    };
     match (least, most) {
         (Ok(_), Ok(most)) if same && !heard.partial => {
             let wrong = differs(possible(), drawn, &most, found);

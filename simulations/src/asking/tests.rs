@@ -65,7 +65,9 @@ fn acknowledged_records_are_required_and_others_are_optional() {
     assert!(judged(&[first, second, second, third], 1).unwrap_err().contains("duplicated record 2 times"));
     assert!(judged(&[second, first, third], 1).unwrap_err().contains("comes before"));
     let strange = Record { line: "id=9 level=info".to_owned(), ..first.clone() };
-    assert!(judged(&[first, &strange, second, third], 1).unwrap_err().contains("unexpected or duplicated record 1 times"));
+    assert!(
+        judged(&[first, &strange, second, third], 1).unwrap_err().contains("unexpected or duplicated record 1 times")
+    );
 }
 
 #[test]

@@ -165,7 +165,8 @@ impl Run {
             if number.is_multiple_of(LOOK_EVERY) {
                 self.report.took(cpu_time()?.saturating_sub(from), began.elapsed(), peak_bytes()?);
                 if self.report.peak_bytes > MEMORY_BYTES_MAX {
-                    let what = format!("peak memory reached {} bytes on this input or shortly before", self.report.peak_bytes);
+                    let what =
+                        format!("peak memory reached {} bytes on this input or shortly before", self.report.peak_bytes);
                     self.found(number, &Finding { what, input: String::new(), bytes: Vec::new() })?;
                     break;
                 }
@@ -213,8 +214,10 @@ impl Run {
         let mut least = Duration::MAX;
         for _ in 0..AGAIN {
             let began = cpu_time()?;
-            let again =
-                self.fuzzer.run(number).map_err(|finding| anyhow!("input {number} failed on a rerun: {}", finding.what))?;
+            let again = self
+                .fuzzer
+                .run(number)
+                .map_err(|finding| anyhow!("input {number} failed on a rerun: {}", finding.what))?;
             ensure!(again == *tried, "input {number} is not deterministic: got {again:?} after {tried:?}");
             least = least.min(cpu_time()?.saturating_sub(began));
             if least <= most {

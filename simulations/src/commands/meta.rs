@@ -88,7 +88,8 @@ fn twice(args: &Args, case: &Case) -> Result<Twice> {
         }
     }
     let ([first, second], [Ending::Played(one), Ending::Played(other)]) = (&paths, endings.as_slice()) else {
-        let failed = endings.iter().find(|ending| !matches!(ending, Ending::Played(_))).expect("one of the runs has no report");
+        let failed =
+            endings.iter().find(|ending| !matches!(ending, Ending::Played(_))).expect("one of the runs has no report");
         return Ok(Twice::Differ(failure::describe(case, failed, &failure::run_again(case))));
     };
     if let Some(difference) = difference(first, second)? {

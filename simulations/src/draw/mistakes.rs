@@ -30,7 +30,8 @@ pub(super) fn draw(seed: u64, nodes: u64, busy_ms: u64, mut far: bool) -> (Vec<T
             _ if far => continue,
             _ => {
                 far = true;
-                let behind_ms = i64::try_from(dice.scaled(FAR_JUMP_MS.0, FAR_JUMP_MS.1)).expect("a jump of days fits in i64");
+                let behind_ms =
+                    i64::try_from(dice.scaled(FAR_JUMP_MS.0, FAR_JUMP_MS.1)).expect("a jump of days fits in i64");
                 Fault::ClockJump { node, by_ms: -behind_ms }
             }
         };

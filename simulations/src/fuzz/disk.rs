@@ -161,7 +161,8 @@ impl Good {
         };
         let segment = world::sealed(&disk, &job);
         let meta = *segment.meta();
-        let blocks = (0..segment.blocks().len()).map(|block| segment.read(block).expect("the segment is intact")).collect();
+        let blocks =
+            (0..segment.blocks().len()).map(|block| segment.read(block).expect("the segment is intact")).collect();
         let segment = (meta, files(&disk));
         let state = job.snapshot(vec![meta]);
         let (keys, streams) = (state.keys.clone(), state.streams.clone());
@@ -357,7 +358,10 @@ fn batch(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     if let Ok(Applied::Seal(job)) = shard.apply(Index(2), Term(1), &Command::encode_seal(Index(0))) {
         let proof = job.encode(|_| Ok::<_, ShardError>(()));
         if proof.is_ok() != rows {
-            return Err(format!("the rows are {}readable, but sealing returned {proof:?}", if rows { "" } else { "not " }));
+            return Err(format!(
+                "the rows are {}readable, but sealing returned {proof:?}",
+                if rows { "" } else { "not " }
+            ));
         }
     }
     Ok(rows)
@@ -536,7 +540,7 @@ fn command(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let mut shard = Shard::new(SHARD, ShardOptions::default());
     for index in 1..3 {
         let applied = match (shard.apply(Index(index), Term(1), &bytes), &decoded) {
-            (Err(ShardError::UnknownCommand { .. }), Err(ShardError::UnknownCommand { .. })) => return Ok(()),
+            (Err(ShardError::UnknownCommand { .. }), Err(ShardError::UnknownCommand { .. })) => return Ok(false),
             (applied, _) => applied.map_err(|error| error.to_string())?,
         };
         // An empty entry is not a command. A new leader appends one at the start of its term.
@@ -578,7 +582,11 @@ fn backed_up(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     let Ok(read) = RestoreProgress::decode(BACKUP, ClusterId(9), &bytes) else { return Ok(false) };
     let _ = read.is_fresh(START);
     let again = RestoreProgress::decode(BACKUP, ClusterId(9), &read.encode());
-    if again.as_ref().ok() == Some(&read) { Ok(true) } else { Err(format!("{read:?} changed in a round trip to {again:?}")) }
+    if again.as_ref().ok() == Some(&read) {
+        Ok(true)
+    } else {
+        Err(format!("{read:?} changed in a round trip to {again:?}"))
+    }
 }
 
 /// Fuzzes the registry values: the local replica list and the node identity.
@@ -589,7 +597,8 @@ fn stored(pen: &mut Pen, note: &mut Note) -> Outcome {
     let members = millpond::entry::Members::of([ReplicaId(4), ReplicaId(5)], [ReplicaId(6)]);
     roster.begin(SHARD, ReplicaId(4), &members);
     roster.write(&mut registry).map_err(|error| error.to_string())?;
-    let mut bytes = registry.roster().ok().flatten().ok_or("the local replica list was written but is missing")?.to_vec();
+    let mut bytes =
+        registry.roster().ok().flatten().ok_or("the local replica list was written but is missing")?.to_vec();
     damage_file(pen, &mut bytes, &[]);
     note.input("local replica list", &bytes);
     if bytes.is_empty() {

@@ -36,11 +36,15 @@ pub(super) fn run(number: u64, pen: &mut Pen, worlds: &mut Option<Worlds>, note:
         (Ok(first), Ok(second)) => {
             // Also compare the debug output, because NaN is not equal to itself.
             if first.outcome != second.outcome && format!("{:?}", first.outcome) != format!("{:?}", second.outcome) {
-                return Err(format!("the result depends on sealing or shard order:\n{:#?}\n{:#?}", first.outcome, second.outcome));
+                return Err(format!(
+                    "the result depends on sealing or shard order:\n{:#?}\n{:#?}",
+                    first.outcome, second.outcome
+                ));
             }
             for encoding in [Encoding::Folded, Encoding::Categorized] {
                 let json = first.to_json(encoding, Took::default());
-                serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("the response is not valid JSON: {error}"))?;
+                serde_json::from_slice::<serde_json::Value>(&json)
+                    .map_err(|error| format!("the response is not valid JSON: {error}"))?;
             }
             Ok(true)
         }

@@ -149,10 +149,13 @@ fn command(bytes: &[u8], good: &Good) -> Outcome {
     for mut cluster in [Cluster::default(), good.cluster.clone()] {
         let before = cluster.clone();
         let index = Index(cluster.applied().0 + 1);
-        let applied = cluster.apply(index, bytes).map_err(|error| format!("a decodable command failed to apply: {error}"))?;
+        let applied =
+            cluster.apply(index, bytes).map_err(|error| format!("a decodable command failed to apply: {error}"))?;
         let state = Cluster::decode(&cluster.encode());
         if state.as_ref().ok() != Some(&cluster) {
-            return Err(format!("applying {read:?} to {before:?} gave {applied:?}, but the new state changed in a round trip to {state:?}"));
+            return Err(format!(
+                "applying {read:?} to {before:?} gave {applied:?}, but the new state changed in a round trip to {state:?}"
+            ));
         }
     }
     same(read.clone(), Command::decode(&read.encode()).ok())
@@ -458,7 +461,8 @@ fn partial(pen: &mut Pen, good: &Good, note: &mut Note) -> Outcome {
     }
     if let Ok(answer) = gather.finish() {
         let json = answer.to_json(Encoding::Folded, Took::default());
-        serde_json::from_slice::<serde_json::Value>(&json).map_err(|error| format!("the response is not valid JSON: {error}"))?;
+        serde_json::from_slice::<serde_json::Value>(&json)
+            .map_err(|error| format!("the response is not valid JSON: {error}"))?;
     }
     Ok(true)
 }
@@ -573,7 +577,8 @@ fn link(pen: &mut Pen, note: &mut Note) -> Outcome {
                 if pen.one_in(30) {
                     continue;
                 }
-                let header = Header::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
+                let header =
+                    Header::decode(&header).map_err(|error| format!("the link sent an invalid header: {error}"))?;
                 // Let the link come up before mutating its frames.
                 let (header, payload) =
                     if round > 6 && pen.one_in(5) { changed(pen, header, payload) } else { (header, payload) };

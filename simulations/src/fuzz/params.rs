@@ -209,7 +209,9 @@ fn form(pen: &mut Pen, corpus: &[Vec<u8>], note: &mut Note) -> Outcome {
         note.input("mutated form", text.as_bytes());
     } else {
         note.input("form", text.as_bytes());
-        let Ok(params) = Params::of_url(Some(&text)) else { return Err("correctly encoded parameters failed to parse".to_owned()) };
+        let Ok(params) = Params::of_url(Some(&text)) else {
+            return Err("correctly encoded parameters failed to parse".to_owned());
+        };
         for (name, _) in &pairs {
             let first =
                 pairs.iter().find(|(other, value)| other == name && !value.is_empty()).map(|(_, value)| value.as_str());
@@ -285,5 +287,7 @@ fn travels(query: &Query) -> Result<(), String> {
     }
     let Ok(answer) = gather.finish() else { return Ok(()) };
     let json = answer.to_json(Encoding::Folded, Took::default());
-    serde_json::from_slice::<serde_json::Value>(&json).map(|_| ()).map_err(|error| format!("the response is not valid JSON: {error}"))
+    serde_json::from_slice::<serde_json::Value>(&json)
+        .map(|_| ())
+        .map_err(|error| format!("the response is not valid JSON: {error}"))
 }

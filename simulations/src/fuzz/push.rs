@@ -342,7 +342,9 @@ fn stored(intake: Intake) -> Outcome {
     }
     let bytes = Encoder::new().encode("t", &streams);
     let batch = L0::open(bytes.clone()).map_err(|error| format!("the encoded batch does not open: {error}"))?;
-    let rows = batch.rows(0, Projection::ALL).map_err(|error| format!("the rows of the encoded batch do not decode: {error}"))?;
+    let rows = batch
+        .rows(0, Projection::ALL)
+        .map_err(|error| format!("the rows of the encoded batch do not decode: {error}"))?;
     let mut row = 0;
     for stream in &streams {
         for record in &stream.records {

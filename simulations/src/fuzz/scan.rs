@@ -197,9 +197,7 @@ fn by_fields(pen: &mut Pen, (records, rows): &(Records, Vec<Row>), note: &mut No
     counted.sort();
     expected.sort();
     if counted != expected {
-        return Err(format!(
-            "counting by {names:?} without {left_out:?} gave {counted:?}, expected {expected:?}"
-        ));
+        return Err(format!("counting by {names:?} without {left_out:?} gave {counted:?}, expected {expected:?}"));
     }
     Ok(!told.is_empty())
 }

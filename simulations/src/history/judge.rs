@@ -240,7 +240,8 @@ impl<'a> Judge<'a> {
             }
             let Some(line) = self.lines.get_mut(&shard) else { continue };
             if let Some(difference) = difference(line.records, offset, &[id]) {
-                self.findings.add(Rule::Tail, || format!("the tail opened at {opened}, in {shard} at {at}, {difference}"));
+                self.findings
+                    .add(Rule::Tail, || format!("the tail opened at {opened}, in {shard} at {at}, {difference}"));
             } else {
                 line.was_there_by(position(offset), at, By::Tailed { opened });
             }

@@ -111,7 +111,9 @@ impl<'a> Line<'a> {
             After::Unfound => "a search that began then did not find it".to_owned(),
         };
         let early = match why_by {
-            By::Stored { producer, sent } => format!("the request that producer {producer} sent at {sent} was acknowledged"),
+            By::Stored { producer, sent } => {
+                format!("the request that producer {producer} sent at {sent} was acknowledged")
+            }
             By::Read { node, began } => format!("a read on node {node} that began at {began} included it"),
             By::Found { began } => format!("a search that began at {began} found it"),
             By::Local { node } => format!("node {node} returned it from its local replica"),

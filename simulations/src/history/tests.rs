@@ -232,10 +232,7 @@ fn a_wrong_digest_is_reported_even_if_all_replicas_agree() {
     let call = history.begin_append(1, vec![Sent { digest: 1, ..sent(1) }]);
     history.end_append(call, Outcome::Maybe);
     settle(&mut history, &[1]);
-    breaks(
-        &history,
-        "stored: id 1 at offset 0 of shard-0 has digest 0x10, but producer 1 sent 0x1 at event 1.",
-    );
+    breaks(&history, "stored: id 1 at offset 0 of shard-0 has digest 0x10, but producer 1 sent 0x1 at event 1.");
 }
 
 #[test]
@@ -528,7 +525,10 @@ fn a_query_that_returns_a_record_missing_from_the_final_content_is_reported() {
     let query = history.begin_query();
     history.end_query(query, vec![1], vec![]);
     settle(&mut history, &[]);
-    breaks(&history, "query: the query for id 1, from event 3 to event 4, found it, but it is not in the final content of any shard.");
+    breaks(
+        &history,
+        "query: the query for id 1, from event 3 to event 4, found it, but it is not in the final content of any shard.",
+    );
 }
 
 #[test]
@@ -545,8 +545,14 @@ fn a_filtered_tail_must_return_exactly_the_matching_records() {
     assert_eq!(told(&[2, 4]), [""; 0]);
     let tail = "tail: the tail opened at event 3";
     assert_eq!(told(&[2, 5]), [format!("{tail} skipped offset 3 of shard-0: at event 5 it returned offset 4.")]);
-    assert_eq!(told(&[2, 3]), [format!("{tail} returned a non-matching record before offset 3 of shard-0: at event 5 it returned offset 2.")]);
-    assert_eq!(told(&[2, 2]), [format!("{tail} moved backwards instead of returning offset 3 of shard-0: at event 5 it returned offset 1.")]);
+    assert_eq!(
+        told(&[2, 3]),
+        [format!("{tail} returned a non-matching record before offset 3 of shard-0: at event 5 it returned offset 2.")]
+    );
+    assert_eq!(
+        told(&[2, 2]),
+        [format!("{tail} moved backwards instead of returning offset 3 of shard-0: at event 5 it returned offset 1.")]
+    );
 }
 
 // count
@@ -600,7 +606,10 @@ fn a_count_below_an_earlier_one_is_reported() {
     history.end_count(slow, 1);
     count(&mut history, 1, 1);
     settle(&mut history, &[1, 2]);
-    breaks(&history, "count: the count of producer 1, from event 9 to event 10, returned 1, but an earlier count returned 2 at event 5.");
+    breaks(
+        &history,
+        "count: the count of producer 1, from event 9 to event 10, returned 1, but an earlier count returned 2 at event 5.",
+    );
 }
 
 #[test]

@@ -104,8 +104,12 @@ fn compare(
     let (expected, found) = match (expected, found) {
         (Err(_), Err(refused @ QueryError::Parse { .. })) => return Some(refused.to_string()),
         (Err(_), Err(_)) => return None,
-        (Err(expected), Ok(found)) => return Some(format!("expected the query to fail ({expected:?}), but got\n{}", shown(&found))),
-        (Ok(expected), Err(found)) => return Some(format!("expected\n{}\nbut the query failed: {found}", shown(&expected))),
+        (Err(expected), Ok(found)) => {
+            return Some(format!("expected the query to fail ({expected:?}), but got\n{}", shown(&found)));
+        }
+        (Ok(expected), Err(found)) => {
+            return Some(format!("expected\n{}\nbut the query failed: {found}", shown(&expected)));
+        }
         (Ok(expected), Ok(found)) => (expected, found),
     };
     differs(records, drawn, &expected, &found)

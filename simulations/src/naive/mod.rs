@@ -121,7 +121,8 @@ pub fn answer<'a>(records: impl IntoIterator<Item = &'a Record>, query: &Expr, a
             let mut evaluator = Evaluator::new(records.collect());
             let mut matrix: BTreeMap<Set, Vec<(u32, f64)>> = BTreeMap::new();
             let (first, last) = ends(start, end, step);
-            for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("the step is positive"))) {
+            for (point, time) in (0..).zip((first..=last).step_by(usize::try_from(step).expect("the step is positive")))
+            {
                 for (labels, value) in evaluator.at(expr, time)?.series() {
                     matrix.entry(labels).or_default().push((point, value));
                 }

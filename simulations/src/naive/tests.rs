@@ -7,7 +7,9 @@ use super::*;
 
 /// Runs a pipeline on a line. Returns the resulting labels and line, or `None` if it is filtered out.
 fn run(line: &str, pipeline: &str) -> Option<(Set, String)> {
-    let Expr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else { panic!("expected a log query") };
+    let Expr::Logs(logs) = parser::parse(&format!("{{job=\"varlogs\"}} {pipeline}")).unwrap() else {
+        panic!("expected a log query")
+    };
     let labels = Set::from([("job".to_owned(), "varlogs".to_owned())]);
     let record =
         Record { timestamp: 1_679_577_215_123_456_789, place: (0, 0), labels, metadata: vec![], line: line.to_owned() };

@@ -6,7 +6,7 @@ use super::{KIB, LINE_BYTES_MAX, MIB, STREAMS_PER_TENANT_MAX};
 
 /// The maximum number of running queries per node.
 pub const QUERIES_RUNNING_MAX: usize = 16;
-/// The maximum number of queued queries per node. Further ones get 503.
+/// The maximum number of queued queries per node. Further ones get 429.
 pub const QUERIES_QUEUED_MAX: usize = 64;
 /// The timeout for a query.
 pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);

@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use millpond_base::entry::{SegmentMeta, segment_offsets};
+use millpond_base::id::{Index, NodeId, Offset, ShardId};
+use millpond_base::limits::{TRANSFER_LEASE, TRANSFER_LEASE_LEFT, TRANSFER_LEASES_MAX};
+
 use super::wire::File;
-use crate::entry::{SegmentMeta, segment_offsets};
-use crate::id::{Index, NodeId, Offset, ShardId};
-use crate::limits::{TRANSFER_LEASE, TRANSFER_LEASE_LEFT, TRANSFER_LEASES_MAX};
-use crate::storage::segment::folder;
-use crate::storage::snapshot;
+use crate::segment::folder;
+use crate::snapshot;
 
 /// The purpose of a transfer. A node may fetch the same shard for both purposes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

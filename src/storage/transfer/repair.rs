@@ -1,10 +1,11 @@
 //! Selects the files to fetch from a peer to replace a damaged one, and compares the segments of two replicas. This module does no I/O.
 
+use millpond_base::entry::{Position, SegmentMeta};
+use millpond_base::id::{Index, NodeId, Offset, ShardId};
+use millpond_base::limits::TRANSFER_CHUNK_BYTES;
+
 use super::wire::{ChunkRequest, File, Manifest};
-use crate::entry::{Position, SegmentMeta};
-use crate::id::{Index, NodeId, Offset, ShardId};
-use crate::limits::TRANSFER_CHUNK_BYTES;
-use crate::storage::copy::Measured;
+use crate::copy::Measured;
 
 /// A damaged local file that needs a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +126,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::id::Term;
+    use millpond_base::id::Term;
 
     const PEER: NodeId = NodeId(2);
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::NodeId;
 
 use super::wire::{File, Manifest};
-use crate::entry::SegmentMeta;
-use crate::id::NodeId;
-use crate::storage::copy::{Measured, PART};
+use crate::copy::{Measured, PART};
 
 /// A local file with its final name. `hash` is set once the file has been hashed.
 #[derive(Clone, Copy, Debug)]

@@ -16,17 +16,17 @@
 //! ```
 
 use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta, segment_name};
+use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::limits::{FAULT_BYTES_MAX, TRANSFER_CHUNK_BYTES, TRANSFER_SEGMENTS_MAX};
+use millpond_base::versioned;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::TransferError;
-use crate::entry::{Position, SegmentMeta, segment_name};
-use crate::id::{Index, Offset, ShardId};
-use crate::limits::{FAULT_BYTES_MAX, TRANSFER_CHUNK_BYTES, TRANSFER_SEGMENTS_MAX};
-use crate::storage::copy::Measured;
-use crate::storage::snapshot;
-use crate::versioned;
+use crate::copy::Measured;
+use crate::snapshot;
 
 /// The version of these messages.
 pub const VERSION: u8 = 1;
@@ -239,7 +239,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::id::Term;
+    use millpond_base::id::Term;
 
     fn manifest() -> impl Strategy<Value = Manifest> {
         let lengths = prop::collection::vec((1..1_000_u64, any::<[u64; 4]>(), any::<u128>()), 0..20);
@@ -378,7 +378,7 @@ mod tests {
         let segments = (0..TRANSFER_SEGMENTS_MAX as u64).map(meta).collect();
         let manifest = Manifest { lease: u64::MAX, position: Position::default(), bytes: 1, hash: 1, segments };
         let bytes = manifest.encode();
-        assert!(bytes.len() < crate::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
+        assert!(bytes.len() < millpond_base::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
         assert_eq!(Manifest::decode(&bytes).unwrap(), manifest);
     }
 }

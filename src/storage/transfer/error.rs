@@ -1,10 +1,10 @@
 //! Errors in transfer messages from another node.
 
+use millpond_base::class::Class;
+use millpond_base::versioned::VersionedError;
 use thiserror::Error;
 
 use super::wire::VERSION;
-use crate::class::Class;
-use crate::versioned::VersionedError;
 
 #[derive(Debug, Error)]
 pub enum TransferError {

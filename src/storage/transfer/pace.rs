@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::limits::TRANSFER_ALONE_AFTER;
+use millpond_base::limits::TRANSFER_ALONE_AFTER;
 
 /// A token bucket of bytes, shared by all transfers of a node.
 #[derive(Clone, Copy, Debug)]

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta};
+use millpond_base::id::{Index, NodeId, ShardId};
+use millpond_base::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
 use proptest::prelude::*;
 
 use super::wire::{ChunkRequest, Manifest};
 use super::*;
-use crate::entry::{Position, SegmentMeta};
-use crate::id::{Index, NodeId, ShardId};
-use crate::limits::{TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_ROUNDS_MAX, TRANSFER_TICK};
-use crate::storage::copy::tests::{seal, write_snapshot};
-use crate::storage::copy::{self, PART};
-use crate::storage::disk::Disk;
-use crate::storage::lossy::{Draws, LossyDisk};
-use crate::storage::segment::{Segment, folder};
-use crate::storage::snapshot;
+use crate::copy::tests::{seal, write_snapshot};
+use crate::copy::{self, PART};
+use crate::disk::Disk;
+use crate::lossy::{Draws, LossyDisk};
+use crate::segment::{Segment, folder};
+use crate::snapshot;
 
 const SHARD: ShardId = ShardId(2);
 const NODE: NodeId = NodeId(9);

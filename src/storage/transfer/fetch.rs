@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{Index, NodeId, ShardId};
+use millpond_base::limits::{
+    TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_RETRY, TRANSFER_ROUNDS_MAX, TRANSFER_SOURCES_MAX,
+};
+use millpond_base::mutant;
 
 use super::plan::{FileFit, Here, Need, PartialFile, Plan, Target};
 use super::wire::{ChunkRequest, File, Manifest};
-use crate::entry::SegmentMeta;
-use crate::id::{Index, NodeId, ShardId};
-use crate::limits::{
-    TRANSFER_CHUNK_BYTES, TRANSFER_CHUNKS_IN_FLIGHT, TRANSFER_RETRY, TRANSFER_ROUNDS_MAX, TRANSFER_SOURCES_MAX,
-};
-use crate::mutant;
-use crate::storage::copy::{Arrived, Incoming, Installation, Local, Measured, PART};
+use crate::copy::{Arrived, Incoming, Installation, Local, Measured, PART};
 
 /// An input to a [`Fetch`]. `ticket` identifies the effect that the event completes, and events with stale tickets are ignored. A `String`
 /// error is a disk error.
