@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use millpond::access::{Role, TenantLimits};
+use millpond_base::access::{Role, TenantLimits};
 use serde::{Deserialize, Serialize};
 
 /// The body of `POST /api/v1/tokens`, which creates a token.

@@ -1,6 +1,6 @@
 //! Replica moves and transfers, as `/api/v1/nodes`, `/api/v1/rebalance` and `/api/v1/live` report them.
 
-use millpond::id::NodeId;
+use millpond_base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 /// A replica move in progress.

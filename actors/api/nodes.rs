@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use millpond::id::{Boot, Level, NodeId};
-use millpond::limits;
+use millpond_base::id::{Boot, Level, NodeId};
+use millpond_base::limits;
 use serde::{Deserialize, Serialize};
 
 use crate::moves::MoveReport;

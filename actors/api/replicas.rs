@@ -1,7 +1,7 @@
 //! `/api/v1/replicas`: the state of the replicas on a node.
 
-use millpond::entry::Members;
-use millpond::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
+use millpond_base::entry::Members;
+use millpond_base::id::{Index, NodeId, Offset, ReplicaId, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
 /// The state of one replica on a node.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use millpond::access::{TenantLimits, Token, TokenHash};
+use millpond_base::access::{TenantLimits, Token, TokenHash};
 use serde::{Deserialize, Serialize};
 
 pub const STEPS: &str = "/api/v1/restore/steps";
@@ -48,7 +48,7 @@ pub struct RestoredToken {
 }
 
 mod hex {
-    use millpond::access::TokenHash;
+    use millpond_base::access::TokenHash;
     use serde::de::{Deserialize, Deserializer, Error};
     use serde::ser::Serializer;
 

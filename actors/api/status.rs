@@ -1,6 +1,6 @@
 //! `/api/v1/status`: a summary of one node.
 
-use millpond::id::{Boot, NodeId};
+use millpond_base::id::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupReport;

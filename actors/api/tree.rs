@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use millpond::id::{Boot, NodeId};
+use millpond_base::id::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// An actor's lifecycle state.

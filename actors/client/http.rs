@@ -21,7 +21,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use millpond::protocol::{LENIENT_HEADER, SHARDS_HEADER};
+use millpond_decode::protocol::{LENIENT_HEADER, SHARDS_HEADER};
 use serde_json::Value;
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};

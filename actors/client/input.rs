@@ -1,4 +1,4 @@
-//! Sources of lines to send: files and standard input, decompressed if necessary, and a seeded generator. `millpond::reader` parses the
+//! Sources of lines to send: files and standard input, decompressed if necessary, and a seeded generator. `millpond_decode::reader` parses the
 //! bytes into records.
 
 use std::collections::BTreeSet;
@@ -9,11 +9,11 @@ use std::path::Path;
 use bytes::Bytes;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use millpond::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
-use millpond::normalize::{Normalizer, RawRecord, Repair, Source, fit};
-use millpond::reader::{Entry, FileOptions, Manner, Reader, sniff};
-use millpond::record::Text;
-use millpond::time::{Moment, Zone};
+use millpond_base::limits::{LABEL_NAME_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
+use millpond_base::record::Text;
+use millpond_base::time::{Moment, Zone};
+use millpond_decode::normalize::{Normalizer, RawRecord, Repair, Source, fit};
+use millpond_decode::reader::{Entry, FileOptions, Manner, Reader, sniff};
 
 /// The size of the read buffer.
 pub const PIECE_BYTES: usize = 1 << 16;

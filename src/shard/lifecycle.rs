@@ -22,10 +22,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::class::Class;
-use crate::entry::SegmentMeta;
-use crate::id::{Index, Offset};
-use crate::{limits, merging, retention};
+use millpond_base::class::Class;
+use millpond_base::entry::SegmentMeta;
+use millpond_base::id::{Index, Offset};
+use millpond_base::mutant;
+
+use millpond_base::{limits, merging, retention};
 
 /// Settings that are fixed while a replica runs.
 #[derive(Clone, Debug)]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::Path;
 use std::process::Stdio;
 
 use millpond::config::ListenerProtocol::{Forward, Gelf, Http, JsonLines, Syslog};
@@ -12,8 +11,8 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::harness::{MILLPOND, SOON, World, now, wait_until};
 use super::listening;
+use crate::harness::{MILLPOND, SOON, World, now, wait_until};
 
 /// 2026-12-21T20:00:00Z.
 const AT: i64 = 1_797_883_200 * SECOND;
@@ -182,7 +181,7 @@ async fn a_structured_otlp_body_is_read_like_any_other_document() {
 async fn a_pod_has_the_same_names_through_every_agent() {
     let (mut world, ports) = listening(1, "", &[Forward, JsonLines]);
     world.start_all().await;
-    let golden = std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/pods.json")).unwrap();
+    let golden = std::fs::read(crate::harness::repository().join("tests/golden/pods.json")).unwrap();
     let agents: Vec<Value> = serde_json::from_slice(&golden).unwrap();
     let query =
         r#"{service_name="web", namespace="prod", container="web"} |= "paid order 17" | pod="shop-7d9c5b6f4-x2k8p""#;

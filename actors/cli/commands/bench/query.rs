@@ -1,0 +1,458 @@
+//! Runs ten queries over a day of logs on one node.
+//!
+//! Each result is checked against a reference count, then timed warm (over the day and its last 15 minutes) and cold. The benchmark then
+//! inspects the node's blocks and runs concurrent queries and pushes. The report includes grep-style baselines and the performance targets.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use clap::Args as ClapArgs;
+use indicatif::{ProgressBar, ProgressStyle};
+use millpond_actors::testbed::local::{LocalCluster, wait_ready};
+use millpond_client::http::{self, Client, StreamBody};
+use millpond_client::input::Line;
+use serde_json::Value;
+use tokio::time::timeout_at;
+
+use super::super::{now, selector};
+use super::ask::{Asked, MINUTE};
+use super::blocks::{self, Baseline, Packing};
+use super::clients::{Crowd, Request};
+use super::clock::Clock;
+use super::cost::Zstd;
+use super::ingest::{self, Loaded, PUSH_BYTES, Push};
+use super::plain::{Plain, Searched, Searcher};
+use super::questions::{Expected, Question, check, pairs, questions};
+use super::rest::rested;
+use super::set::{self, Row, SPAN, Set};
+use super::{Common, MEMORY_AT_MOST, READY_WITHIN, Report, Scratch, amplification, lines, spellings, start};
+
+/// Longer than the node's own query timeout.
+const PATIENCE: Duration = Duration::from_secs(65);
+/// Number of concurrent pushes.
+const WRITERS: usize = 8;
+const SHARDS: u32 = 16;
+/// Maximum number of input lines to use as templates.
+const TEMPLATES_MAX: usize = 24_000;
+/// The short query range.
+const SHORT: i64 = 15 * MINUTE;
+/// Target latency over the short range, in milliseconds.
+const SHORT_AT_MOST: f64 = 10.0;
+/// Target latency of a full-day search, as a fraction of the baseline search of the raw lines.
+const SEARCH_AT_MOST: f64 = 0.4;
+/// Target cold latency: a multiple of the warm latency, plus milliseconds.
+const COLD_AT_MOST: (f64, f64) = (3.0, 20.0);
+/// Target regex scan rate on one core, in uncompressed MB/s.
+const EXPRESSION_AT_LEAST: f64 = 250.0;
+/// The resolution of CPU time measurements.
+const CPU_LEAST: Duration = Duration::from_millis(10);
+/// Target disk usage of segments and manifests, relative to `zstd -3` of the lines.
+const DISK_AT_MOST: f64 = 0.65;
+/// Number of pushes to prepare for the concurrent run. They are sent repeatedly.
+const PUSHES_READY: usize = 64;
+/// Number of lines between deadline checks.
+const LOOK_EVERY: u64 = 1 << 14;
+
+#[derive(ClapArgs, Debug)]
+#[command(
+    after_help = r#"Every result is checked against a reference count of the same lines, and a mismatch is reported as WRONG.
+
+The benchmark measures, in order:
+  loading the data, including sealing and compaction
+  ten queries over 24 hours and over 15 minutes, and a regex without a literal
+  the same ten queries after a restart, with cold caches
+  the column sizes of the node's blocks, and the time to open and decode them
+  the JSON query on values that contain escaped quotes
+  64 query clients, without and with concurrent ingest
+  with --input: the size of its lines as sealed blocks
+
+A measurement that has a target is marked PASS or MISS. For a quick run, use --rows 200000."#
+)]
+pub(super) struct Args {
+    /// Number of records in the data set; 7,000,000 are about 1 GB
+    #[arg(long, default_value_t = 7_000_000, value_parser = clap::value_parser!(u64).range(10_000..=100_000_000))]
+    rows: u64,
+    /// Exit with 1 if a performance target is missed; a wrong query result always exits with 1
+    #[arg(long)]
+    pub(super) strict: bool,
+    /// Time limit for the whole benchmark
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    minutes: u64,
+    #[command(flatten)]
+    pub(super) common: Common,
+}
+
+/// The data set and its reference files.
+struct Day {
+    set: Set,
+    plain: Plain,
+    /// The end of the data set: the last whole minute before it was generated, as dashboards would request.
+    end: i64,
+    searcher: Searcher,
+    searches: Vec<Searched>,
+}
+
+impl Day {
+    fn make(rows: u64, mut input: Vec<Line>, folder: &Path, clock: Clock) -> Result<Self> {
+        input.truncate(TEMPLATES_MAX);
+        let end = now() / MINUTE * MINUTE;
+        clock.phase("calibrating the compression ratio of the data set")?;
+        let set = Set::new(&input, usize::try_from(rows)?, end)?;
+        drop(input);
+        let plain = make_plain(&set, end, folder, clock)?;
+        set::check_ratio(plain.ratio())?;
+        clock.phase("running the baseline searches")?;
+        let searcher = Searcher::find();
+        let searches = plain.searches(searcher)?;
+        Ok(Self { set, plain, end, searcher, searches })
+    }
+
+    /// Returns every query with the name and length of its range.
+    fn questions(&self) -> impl Iterator<Item = (&'static str, i64, Question)> {
+        let ranges = [("24h", SPAN, &self.plain.day), ("15m", SHORT, &self.plain.short)];
+        ranges.into_iter().flat_map(|(range, span, counted)| {
+            questions(&self.plain, counted, range).into_iter().map(move |question| (range, span, question))
+        })
+    }
+}
+
+pub(super) async fn run(args: &Args) -> Result<Report> {
+    let clock = Clock::new(args.minutes);
+    let (input, what) = lines(&args.common)?;
+    let scratch = Scratch::make(&args.common)?;
+    let mut packing = None;
+    if args.common.input.is_some() {
+        clock.phase("compressing the input lines")?;
+        packing = Some(Packing::of(&input)?);
+    }
+    let day = Day::make(args.rows, input, &scratch.0, clock)?;
+    let (bytes, ratio) = (day.plain.bytes, day.plain.ratio());
+    let data = format!("{} records, {bytes} bytes, templates of {what}; zstd -3 gives {ratio:.2}", args.rows);
+    let mut report = Report::new("query, 1 node", data);
+
+    let client = Client::new(PATIENCE);
+    let cluster = start(&scratch, 1, SHARDS, &client).await?;
+    let mut bench = Bench { clock, day: &day, client, cluster };
+    bench.load(&mut report).await?;
+    let warm = bench.ask_warm(&mut report).await?;
+    bench.search_without_a_literal(&mut report).await?;
+    report.figure("most memory of the node, when all was asked", peak_mb(&bench.cluster)?, "MB");
+    amplification::report(&mut report, &bench.cluster, &bench.client).await?;
+    bench.ask_cold(&mut report, warm).await?;
+    bench.look_into_blocks(&mut report).await?;
+    clock.phase("querying JSON formatting variants")?;
+    spellings::measure(&mut report, &bench.cluster, &bench.asked(SPAN), &day.set, day.plain.day.failed_json).await?;
+    bench.ask_beside_pushes(&mut report).await?;
+    drop(bench);
+    if let Some(packing) = packing {
+        packing.report(&mut report);
+    }
+    report_searches(&mut report, &day);
+    clock.phase("done")?;
+    Ok(report)
+}
+
+/// A node and the data set that it holds.
+struct Bench<'a> {
+    clock: Clock,
+    day: &'a Day,
+    client: Client,
+    cluster: LocalCluster,
+}
+
+impl Bench<'_> {
+    fn asked(&self, span: i64) -> Asked<'_> {
+        Asked { client: &self.client, node: &self.cluster.nodes[0], end: self.day.end, span }
+    }
+
+    async fn load(&self, report: &mut Report) -> Result<()> {
+        let Self { clock, day, client, cluster } = self;
+        clock.phase("loading")?;
+        let zstd = Zstd::before(day.set.iter().map(|row| row.text))?;
+        let before = cluster.cpu()?;
+        let pushes = pushes(&day.set, day.set.iter());
+        let loading = ingest::load(cluster, client, ingest::bar(day.plain.bytes), pushes, WRITERS);
+        let loaded = timeout_at(clock.until, loading).await.context("loading timed out")??;
+        clock.phase("waiting for the node to seal its heads and become idle")?;
+        let rested = rested(cluster, client).await?;
+        report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested, zstd)?;
+        let merging = amplification::merge_seconds(cluster, client).await?;
+        report.figure("of it at most for merging", merging / (loaded.line_bytes as f64 / 1e9), "s/GB");
+        report.figure("most memory of the node, when loaded", peak_mb(cluster)?, "MB").at_most(MEMORY_AT_MOST);
+        report_storage(report, &self.asked(SPAN), &day.plain).await
+    }
+
+    /// Returns the median latency of each query, or `None` for a wrong result.
+    async fn ask_warm(&self, report: &mut Report) -> Result<Vec<Option<Duration>>> {
+        let mut warm = Vec::new();
+        for (range, span, question) in self.day.questions() {
+            self.clock.phase(&format!("{}, {range}", question.name))?;
+            warm.push(ask_warm(report, &self.asked(span), &question, range, &self.day.searches).await);
+        }
+        Ok(warm)
+    }
+
+    /// Runs a regex without letter literals, which has to scan every line of the day.
+    async fn search_without_a_literal(&self, report: &mut Report) -> Result<()> {
+        let question = pairs(&self.day.plain.day);
+        self.clock.phase(question.name)?;
+        let (median, cpu) = match self.asked(SPAN).median(&question).await {
+            Ok(both) => both,
+            Err(error) => {
+                report.wrong(format!("{}: {}: {error:#}", question.name, question.query));
+                return Ok(());
+            }
+        };
+        let name = format!("{}, 24h", question.name);
+        let search = self.day.searches.iter().find(|search| search.name == question.name);
+        report.milliseconds(&name, median).over(search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3));
+        let rate = self.day.plain.bytes as f64 / 1e6 / cpu.max(CPU_LEAST).as_secs_f64();
+        report.figure(&format!("{name}, 1 core"), rate, "MB/s of raw lines").at_least(EXPRESSION_AT_LEAST);
+        Ok(())
+    }
+
+    async fn ask_cold(&mut self, report: &mut Report, warm: Vec<Option<Duration>>) -> Result<()> {
+        let of_day = self.day.questions().zip(warm).filter(|((_, span, _), _)| *span == SPAN);
+        for ((_, span, question), warm) in of_day {
+            self.clock.phase(&format!("{}, cold", question.name))?;
+            restart_cold(&mut self.cluster, &self.client).await?;
+            ask_cold(report, &self.asked(span), &question, warm).await;
+        }
+        Ok(())
+    }
+
+    /// Inspects the node's blocks. Stops the node meanwhile, because a running node owns its data directory.
+    async fn look_into_blocks(&mut self, report: &mut Report) -> Result<()> {
+        self.clock.phase("inspecting the blocks")?;
+        let Plain { zstd_bytes, .. } = self.day.plain;
+        let node = &mut self.cluster.nodes[0];
+        node.terminate(READY_WITHIN).await?;
+        let lines = Baseline { rows: self.day.set.rows() as u64, zstd_bytes };
+        if let Err(error) = blocks::report(report, &node.data, SHARDS, lines, self.clock) {
+            report.wrong(format!("the blocks of the node: {error:#}"));
+        }
+        node.start()?;
+        Ok(wait_ready(node, &self.client, READY_WITHIN).await?)
+    }
+
+    async fn ask_beside_pushes(&self, report: &mut Report) -> Result<()> {
+        let request = |(range, span, question): (&str, i64, Question)| Request {
+            name: format!("{}, {range}", question.name),
+            url: self.asked(span).url(&question),
+            expected: question.expected,
+        };
+        // Push the same lines again, with timestamps after the queried range.
+        let (set, from) = (&self.day.set, now());
+        let rows = (from..).zip(set.iter()).map(|(timestamp, row)| Row { timestamp, ..row });
+        let crowd = Crowd {
+            client: &self.client,
+            cluster: &self.cluster,
+            requests: self.day.questions().map(request).collect(),
+            pushes: pushes(set, rows).take(PUSHES_READY).collect(),
+        };
+        if let Err(error) = crowd.measure(report, self.clock).await {
+            report.wrong(format!("clients beside pushes: {error:#}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the node's peak memory in MB.
+fn peak_mb(cluster: &LocalCluster) -> Result<f64> {
+    Ok(cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6)
+}
+
+/// Writes the reference files and computes the reference counts.
+fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain> {
+    clock.phase("writing the lines")?;
+    let bar = ProgressBar::new(set.rows() as u64);
+    bar.set_style(ProgressStyle::with_template("{bar:40} {pos}/{len} {per_sec}").expect("a valid template"));
+    let tick = || {
+        bar.inc(1);
+        if bar.position().is_multiple_of(LOOK_EVERY) { clock.check() } else { Ok(()) }
+    };
+    let mut plain = Plain::write(set, end - SHORT, folder, tick)?;
+    bar.finish_and_clear();
+    clock.phase("computing the reference counts")?;
+    plain.count_lines()?;
+    Ok(plain)
+}
+
+fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool, zstd: Zstd) -> Result<()> {
+    let (gb, took) = (loaded.line_bytes as f64 / 1e9, loaded.took.as_secs_f64());
+    report.figure("loaded", gb * 1e3 / took, "MB/s of raw lines");
+    let cost = cpu.as_secs_f64() / gb;
+    report.figure("processor time of the load, sealing and merging included", cost, "s/GB");
+    report.figure("node at rest when asked (1 is yes)", f64::from(u8::from(rested)), "");
+    zstd.judge(report, 1, cost)
+}
+
+/// Reports the disk usage of the sealed records, relative to `zstd -3` of the same share of the lines.
+async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -> Result<()> {
+    let all = Question {
+        name: "all",
+        query: r#"sum(count_over_time({service=~".+"}[24h]))"#.to_owned(),
+        instant: true,
+        expected: Expected::Sum(plain.day.by_service.values().sum()),
+        at_most: None,
+    };
+    let answer: Value = serde_json::from_slice(&asked.get(&asked.url(&all)).await?)?;
+    check(&all.expected, &answer).context("counting all records")?;
+    let count =
+        |path| answer.pointer(path).and_then(Value::as_f64).with_context(|| format!("the response has no {path}"));
+    let (heads, records) =
+        (count("/data/stats/ingester/totalLinesSent")?, count("/data/stats/summary/totalLinesProcessed")?);
+    let sealed = 1.0 - heads / records;
+    report.figure("of the records in segments, the rest in heads", sealed * 100.0, "%");
+    if sealed <= 0.0 {
+        report.note("nothing is sealed of so few records".to_owned());
+        return Ok(());
+    }
+    let mut kinds = BTreeMap::new();
+    allocated(&asked.node.data.join("shards"), &mut kinds);
+    for (kind, bytes) in &kinds {
+        report.figure(&format!("  allocated, {kind}"), *bytes as f64 / 1e6, "MB");
+    }
+    let (all, zstd) = (kinds.values().sum::<u64>() as f64 / 1e6, plain.zstd_bytes as f64 * sealed / 1e6);
+    report.figure_over("segments and manifests, allocated", all, "MB", zstd).at_most(DISK_AT_MOST * zstd);
+    report.figure("baseline: zstd -3 of as many of the lines", zstd, "MB");
+    Ok(())
+}
+
+/// Sums the allocated bytes under a directory by file extension. Ignores missing files.
+fn allocated(folder: &Path, kinds: &mut BTreeMap<String, u64>) {
+    for path in fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        if path.is_dir() {
+            allocated(&path, kinds);
+        } else if let Ok(metadata) = fs::metadata(&path) {
+            let kind = path.extension().and_then(|kind| kind.to_str()).unwrap_or("other").to_owned();
+            *kinds.entry(kind).or_default() += metadata.blocks() * 512;
+        }
+    }
+}
+
+/// Returns a query's median latency if its result is correct. If it misses its target, adds an explain summary to the report.
+async fn ask_warm(
+    report: &mut Report,
+    asked: &Asked<'_>,
+    question: &Question,
+    range: &str,
+    searches: &[Searched],
+) -> Option<Duration> {
+    let name = format!("{}, {range}", question.name);
+    let (median, cpu) = match asked.median(question).await {
+        Ok(both) => both,
+        Err(error) => {
+            report.wrong(format!("{name}: {}: {error:#}", question.query));
+            return None;
+        }
+    };
+    let is_day = asked.span == SPAN;
+    let search = searches.iter().find(|search| is_day && search.name == question.name);
+    let plain = search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3);
+    let most = if is_day { question.at_most.unwrap_or(SEARCH_AT_MOST * plain) } else { SHORT_AT_MOST };
+    let figure = report.milliseconds(&name, median).at_most(most).over(plain);
+    if figure.misses() {
+        match asked.explained(question).await {
+            Ok(explained) => {
+                let cpu = cpu.as_secs_f64() * 1e3;
+                report.note(format!("{name}: {cpu:.0} ms of processor time; {explained}"));
+            }
+            Err(error) => report.wrong(format!("{name}, explained: {error:#}")),
+        }
+    }
+    Some(median)
+}
+
+async fn ask_cold(report: &mut Report, asked: &Asked<'_>, question: &Question, warm: Option<Duration>) {
+    let name = format!("{}, 24h, cold", question.name);
+    match asked.once(question).await {
+        Ok(took) => {
+            let figure = report.milliseconds(&name, took);
+            if let Some(warm) = warm {
+                figure.at_most(COLD_AT_MOST.0 * warm.as_secs_f64() * 1e3 + COLD_AT_MOST.1);
+            }
+        }
+        Err(error) => report.wrong(format!("{name}: {}: {error:#}", question.query)),
+    }
+}
+
+fn report_searches(report: &mut Report, day: &Day) {
+    let Day { plain, searcher, searches, .. } = day;
+    let (raw, packed) = searcher.names();
+    for Searched { name, raw: took, .. } in searches {
+        report.milliseconds(&format!("baseline, {name}: {raw}"), *took);
+    }
+    for Searched { name, unpacked: took, .. } in searches {
+        report.milliseconds(&format!("baseline, {name}: {packed}"), *took);
+    }
+    report.figure("baseline: zstd -3 of all lines", plain.zstd_bytes as f64 / 1e6, "MB");
+}
+
+/// Encodes rows as pushes of about 1 MiB of lines.
+fn pushes(set: &Set, rows: impl Iterator<Item = Row>) -> impl Iterator<Item = Push> {
+    let mut rows = rows.peekable();
+    std::iter::from_fn(move || {
+        rows.peek()?;
+        let mut streams: BTreeMap<String, StreamBody> = BTreeMap::new();
+        let mut line_bytes = 0;
+        while line_bytes < PUSH_BYTES {
+            let Some(row) = rows.next() else { break };
+            let labels = selector([("service", set.service(&row)), ("host", row.host.as_str())]);
+            let stream = streams.entry(labels).or_insert_with_key(|labels| StreamBody::new(labels.as_str()));
+            let status = row.status.map(|status| status.to_string());
+            let level = std::iter::once(("level", row.level.as_str()));
+            let metadata = level.chain(status.as_deref().map(|status| ("status", status)));
+            stream.push(row.timestamp, &row.text, metadata);
+            line_bytes += row.text.len();
+        }
+        Some(Push { body: http::encode(streams.values()), line_bytes })
+    })
+}
+
+/// Restarts the node and evicts its data from the page cache.
+async fn restart_cold(cluster: &mut LocalCluster, client: &Client) -> Result<()> {
+    let node = &mut cluster.nodes[0];
+    node.terminate(READY_WITHIN).await?;
+    node.start()?;
+    wait_ready(node, client, READY_WITHIN).await?;
+    // Evict after the start, because starting reads files back into the cache.
+    forget(&node.data)
+}
+
+fn forget(folder: &Path) -> Result<()> {
+    for entry in folder.read_dir()? {
+        let path = entry?.path();
+        if path.is_dir() {
+            forget(&path)?;
+        } else {
+            let file = File::open(&path)?;
+            file.sync_all()?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allocated_bytes_are_grouped_by_file_extension() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("3")).unwrap();
+        for (name, bytes) in [("3/1-2.blocks", 5_000), ("3/3-4.blocks", 1), ("3/snapshot-9.redb", 4_097)] {
+            fs::write(folder.path().join(name), vec![7; bytes]).unwrap();
+        }
+        let mut kinds = BTreeMap::new();
+        allocated(folder.path(), &mut kinds);
+        allocated(&folder.path().join("nowhere"), &mut kinds);
+        assert_eq!(kinds.keys().collect::<Vec<_>>(), ["blocks", "redb"]);
+        assert!(kinds["blocks"] >= 5_001 && kinds["redb"] >= 4_097);
+    }
+}

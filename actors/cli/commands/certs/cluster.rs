@@ -1,0 +1,80 @@
+//! Writes the configuration files of a new TLS cluster.
+
+use std::fmt::Write as _;
+
+use anyhow::{Result, ensure};
+use millpond::config::{HostPort, Name};
+use millpond::id::NodeId;
+
+use super::Place;
+use super::folder::Written;
+
+const MODE: u32 = 0o644;
+/// Number of nodes in a single-host cluster.
+const NODES: usize = 3;
+
+pub(super) fn node_file(node: NodeId) -> String {
+    format!("node-{node}.toml")
+}
+
+/// Returns the `[tls]` table for a node file.
+pub(super) fn tls_table(node: NodeId, mode: &str) -> String {
+    let said = if mode == "only" {
+        String::new()
+    } else {
+        format!("# Once every node has this table, set both to \"only\".\nnodes = \"{mode}\"\nclients = \"{mode}\"\n")
+    };
+    format!(
+        "[tls]\ncertificate = \"tls/node-{node}.pem\"\nkey = \"tls/node-{node}.key\"\nauthority = \"tls/authority.pem\"\n{said}"
+    )
+}
+
+/// Returns the peer and HTTP address of each node in a new cluster.
+fn addresses(hosts: &[String]) -> Result<Vec<[HostPort; 2]>> {
+    let at = |host: &str, port: usize| HostPort::try_from(format!("{host}:{port}")).map_err(anyhow::Error::msg);
+    let both = |host: &str, number: usize| Ok([at(host, 4_100 + number)?, at(host, 3_100 + number)?]);
+    if hosts.is_empty() {
+        return (1..=NODES).map(|number| both("127.0.0.1", number)).collect();
+    }
+    hosts.iter().map(|host| both(host, 0)).collect()
+}
+
+/// Writes the cluster file and the node files. Fails if a node file already exists.
+pub(super) fn write(place: &Place, name: &str, hosts: &[String]) -> Result<Vec<Written>> {
+    let name = Name::try_from(name.to_owned()).map_err(anyhow::Error::msg)?;
+    let (addresses, folder) = (addresses(hosts)?, place.folder());
+    let mut cluster = format!("# Must be identical on every node.\nname = \"{name}\"\n");
+    let mut written = Vec::new();
+    for (node, [peer, http]) in (1..).map(NodeId).zip(&addresses) {
+        let file = folder.join(node_file(node));
+        ensure!(
+            !file.exists(),
+            "{} exists but {} does not: move the node file away first",
+            file.display(),
+            place.cluster.display()
+        );
+        let _ =
+            write!(cluster, "\n[[nodes]]\nid = {node}\nname = \"node-{node}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n");
+        let mut text = format!(
+            "# Start it with: millpond serve --config {}\ncluster = \"{}\"\nid = {node}\n",
+            node_file(node),
+            place.cluster.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned())
+        );
+        if hosts.is_empty() {
+            let _ = writeln!(text, "data = \"millpond-data/node-{node}\"");
+        } else {
+            text.push_str("# Listen on all interfaces.\nhttp = \"0.0.0.0:3100\"\npeer = \"0.0.0.0:4100\"\n");
+        }
+        let _ = write!(
+            text,
+            "# Require a token or a client certificate.\nauthentication = true\n\n{}",
+            tls_table(node, "only")
+        );
+        super::folder::write(&file, &text, MODE)?;
+        written.push(Written { file, what: format!("node {node}") });
+    }
+    super::folder::write(&place.cluster, &cluster, MODE)?;
+    written
+        .insert(0, Written { file: place.cluster.clone(), what: "cluster file, identical on every node".to_owned() });
+    Ok(written)
+}

@@ -1,0 +1,274 @@
+//! `millpond certs`: manages a cluster's private CA and the certificates of its nodes and clients.
+
+mod authorities;
+mod cluster;
+mod folder;
+mod issue;
+mod list;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::{Args as ClapArgs, Subcommand};
+use millpond::access::Role;
+use millpond::config::{ClusterFile, ClusterSettings};
+
+use super::admin::table;
+use folder::{Folder, Written};
+use issue::Whose;
+
+/// The configuration file shared by all nodes.
+const CLUSTER_FILE: &str = "cluster.toml";
+
+/// Create, renew and revoke the cluster's CA, node and client certificates
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"To start three nodes with TLS from an empty directory:
+  millpond certs create
+  millpond serve --config node-1.toml     repeat for node-2.toml and node-3.toml
+
+Then, in the same directory:
+  export MILLPOND_URL=https://127.0.0.1:3101 MILLPOND_AUTHORITY=tls/authority.pem
+  export MILLPOND_CERTIFICATE=tls/admin.pem MILLPOND_KEY=tls/admin.key
+  millpond status
+  millpond token create shipper --role write
+
+Exit codes: 0 success, 1 failure."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Create(Create),
+    Client(Client),
+    Renew(Renew),
+    Revoke(Revoke),
+    Rotate(Rotate),
+    Retire(Retire),
+    List(List),
+}
+
+#[derive(ClapArgs, Debug)]
+struct Place {
+    /// Cluster file; certificates are kept in the `tls` directory next to it
+    #[arg(long, value_name = "FILE", default_value = CLUSTER_FILE)]
+    cluster: PathBuf,
+}
+
+/// Create a CA, a certificate for each node in the cluster file, and an admin certificate
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond certs create                   three nodes on this host
+  millpond certs create --hosts a.example,b.example,c.example
+  millpond certs create --cluster /etc/millpond/cluster.toml
+
+If the cluster file does not exist, it is created along with a file for each node. Existing files are kept, so run the command
+again after adding a node to the cluster file.
+
+Anyone with `authority.key` can issue certificates for any node or role. Do not copy it to the nodes."#)]
+struct Create {
+    #[command(flatten)]
+    place: Place,
+    /// Cluster name, if a new cluster file is written
+    #[arg(long, value_name = "NAME", default_value = "logs")]
+    name: String,
+    /// Hosts of a new cluster, one per node
+    #[arg(long, value_name = "HOST,HOST,...", value_delimiter = ',')]
+    hosts: Vec<String>,
+    #[command(flatten)]
+    life: Life,
+}
+
+#[derive(ClapArgs, Clone, Copy, Debug)]
+struct Life {
+    /// Validity period of the certificates, in days
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    days: u32,
+}
+
+/// Create a client certificate for a role
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs client read
+
+The certificate grants the role for all tenants. For narrower access, create a token instead."#)]
+struct Client {
+    /// Role that the certificate grants
+    #[arg(value_name = "ROLE", value_parser = Role::ALL.map(Role::as_str))]
+    role: String,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    life: Life,
+}
+
+/// Reissue all node and client certificates
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs renew && scp tls/node-1.* a.example:/etc/millpond/tls/
+
+Nodes load the new certificates within seconds, without a restart. Revoked certificates are not renewed. The old certificates
+stay valid until they expire, and are kept in tls/replaced so that you can revoke them."#)]
+struct Renew {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    life: Life,
+}
+
+/// Revoke certificates, so that nodes reject them and close their connections
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs revoke tls/write.pem && scp tls/authority.pem a.example:/etc/millpond/tls/
+
+Adds a certificate revocation list (CRL) to tls/authority.pem. Copy that file to every node; they load it within seconds. To
+revoke a certificate from another CA, append that CA's CRL to the file instead."#)]
+struct Revoke {
+    /// Certificate files to revoke, in PEM format
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Start a CA rotation: add a new CA, which signs all new certificates
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Steps to rotate the CA:
+  millpond certs rotate      then copy tls/authority.pem to every node and client
+  millpond certs renew       then distribute the new certificates and keys
+  millpond certs retire      then copy tls/authority.pem again
+
+Both CAs are trusted until the last step."#)]
+struct Rotate {
+    #[command(flatten)]
+    place: Place,
+}
+
+/// Finish a CA rotation: remove the old CA
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond certs retire && scp tls/authority.pem a.example:/etc/millpond/tls/
+
+Nodes then reject all certificates from the old CA and close the connections that use them. CAs that you added to
+tls/authority.pem yourself are kept."#)]
+struct Retire {
+    #[command(flatten)]
+    place: Place,
+}
+
+/// List the certificates with their holders, expiry dates and revocation status
+#[derive(ClapArgs, Debug)]
+#[command(visible_alias = "ls", after_help = "Example:\n  millpond certs list")]
+struct List {
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Place {
+    fn folder(&self) -> PathBuf {
+        self.cluster.parent().unwrap_or(Path::new("")).to_owned()
+    }
+
+    fn read(&self) -> Result<ClusterSettings> {
+        let name = self.cluster.display().to_string();
+        let text = std::fs::read_to_string(&self.cluster).with_context(|| format!("cannot read {name}"))?;
+        Ok(ClusterFile::parse(&text, &name)?.resolve(&name)?)
+    }
+
+    /// Returns the certificate directory. Fails if it has no CA.
+    fn opened(&self) -> Result<Folder> {
+        let folder = Folder::new(&self.folder());
+        ensure!(folder.has_authority(), "no CA found in {folder}: run `millpond certs create` first");
+        Ok(folder)
+    }
+}
+
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Create(args) => create(&args)?,
+        Command::Client(args) => client(&args)?,
+        Command::Renew(args) => renew(&args)?,
+        Command::Revoke(args) => told(&[args.place.opened()?.revoke(&args.files)?])?,
+        Command::Rotate(args) => rotate(&args)?,
+        Command::Retire(args) => retire(&args)?,
+        Command::List(args) => table(&list::rows(&args.place.opened()?)?).iter().try_for_each(|line| say!("{line}"))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn told(written: &[Written]) -> Result<()> {
+    written.iter().try_for_each(|Written { file, what }| say!("{}  {what}", file.display()))?;
+    Ok(())
+}
+
+fn create(args: &Create) -> Result<()> {
+    let mut written = Vec::new();
+    if !args.place.cluster.exists() {
+        written.extend(cluster::write(&args.place, &args.name, &args.hosts)?);
+    } else if !args.hosts.is_empty() {
+        bail!("{} already exists and defines the nodes: omit --hosts", args.place.cluster.display());
+    }
+    let settings = args.place.read()?;
+    let (folder, days) = (Folder::new(&args.place.folder()), args.life.days);
+    if !folder.has_authority() {
+        written.push(folder.found(settings.name.as_str())?);
+    }
+    let nodes = settings.nodes.iter().map(|node| Whose::node(&settings, node));
+    for whose in nodes.chain([Whose::client(settings.name.as_str(), "admin")]) {
+        if !folder.has(&whose)? {
+            written.push(folder.issue(&whose, days)?);
+        }
+    }
+    if written.is_empty() {
+        return Ok(say!(
+            "every node in {} already has a certificate; to reissue them, run `millpond certs renew`",
+            args.place.cluster.display()
+        )?);
+    }
+    told(&written)?;
+    for node in &settings.nodes {
+        let file = args.place.folder().join(cluster::node_file(node.id));
+        if !std::fs::read_to_string(&file).is_ok_and(|text| text.contains("[tls]")) {
+            say!(
+                "\nAdd this to the node file of {}. Paths are relative to that file:\n{}",
+                node.name,
+                cluster::tls_table(node.id, "both")
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn client(args: &Client) -> Result<()> {
+    let settings = args.place.read()?;
+    let whose = Whose::client(settings.name.as_str(), &args.role);
+    told(&[args.place.opened()?.issue(&whose, args.life.days)?])
+}
+
+/// Returns the nodes and roles that have an unrevoked certificate.
+fn holders(settings: &ClusterSettings, folder: &Folder) -> Result<Vec<Whose>> {
+    let nodes = settings.nodes.iter().map(|node| Whose::node(settings, node));
+    let clients = Role::ALL.map(|role| Whose::client(settings.name.as_str(), role.as_str()));
+    let has = |whose: Whose| folder.has(&whose).map(|has| has.then_some(whose)).transpose();
+    nodes.chain(clients).filter_map(has).collect()
+}
+
+fn renew(args: &Renew) -> Result<()> {
+    let (settings, folder) = (args.place.read()?, args.place.opened()?);
+    let holders = holders(&settings, &folder)?;
+    let written = holders.iter().map(|whose| folder.issue(whose, args.life.days)).collect::<Result<Vec<_>>>()?;
+    ensure!(!written.is_empty(), "no certificates found in {folder}: run `millpond certs create`");
+    told(&written)
+}
+
+fn rotate(args: &Rotate) -> Result<()> {
+    told(&args.place.opened()?.rotate(args.place.read()?.name.as_str())?)?;
+    Ok(say!("\nCopy authority.pem to every node and client, then run `millpond certs renew`.")?)
+}
+
+fn retire(args: &Retire) -> Result<()> {
+    let (settings, folder) = (args.place.read()?, args.place.opened()?);
+    told(&[folder.retire(&holders(&settings, &folder)?)?])
+}

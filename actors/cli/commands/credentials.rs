@@ -1,0 +1,100 @@
+//! Client credentials for commands: token, client certificate, tenant and trusted CA.
+
+use std::env;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use millpond_actors::tls;
+use millpond_client::credentials::Credentials;
+
+use super::NodesArgs;
+
+const HEADING: &str = "Access";
+
+/// Client credentials. Secrets come from files or the environment, because other users can read the command line.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct CredentialsArgs {
+    /// File containing the access token. Can also be set with MILLPOND_TOKEN_FILE, or set MILLPOND_TOKEN to the token itself
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    token_file: Option<PathBuf>,
+    /// CA certificate for verifying the nodes; defaults to the system trust store. Can also be set with MILLPOND_AUTHORITY
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    authority: Option<PathBuf>,
+    /// Client certificate. Can also be set with MILLPOND_CERTIFICATE
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    certificate: Option<PathBuf>,
+    /// Private key of the client certificate. Can also be set with MILLPOND_KEY
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    key: Option<PathBuf>,
+    /// Set by [`RecordsArgs`].
+    #[arg(skip)]
+    tenant: Option<String>,
+}
+
+/// The nodes and tenant for commands that write or query records.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct RecordsArgs {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Tenant to use; `a|b` queries both tenants. Can also be set with MILLPOND_TENANT
+    #[arg(long, value_name = "NAME", help_heading = HEADING)]
+    tenant: Option<String>,
+}
+
+impl RecordsArgs {
+    /// Returns the nodes, with the selected tenant added to the credentials.
+    pub(crate) fn chosen(&self) -> NodesArgs {
+        let tenant = self.tenant.clone().or_else(|| variable("MILLPOND_TENANT"));
+        self.nodes.showing(|credentials| CredentialsArgs { tenant, ..credentials })
+    }
+}
+
+/// Returns the value of an environment variable. An empty value counts as unset.
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn file(chosen: Option<&Path>, name: &str) -> Option<PathBuf> {
+    chosen.map(Path::to_owned).or_else(|| variable(name).map(PathBuf::from))
+}
+
+impl CredentialsArgs {
+    /// Loads the credentials. TLS is configured only if `of_tls` is set.
+    pub(crate) fn read(&self, of_tls: bool) -> Result<Credentials> {
+        let mut credentials = if of_tls { Credentials::new(self.tls()?) } else { Credentials::default() };
+        if let Some(token) = self.token()? {
+            credentials = credentials.token(token.trim()).context("the token contains invalid characters")?;
+        }
+        if let Some(tenant) = &self.tenant {
+            credentials =
+                credentials.tenant(tenant).with_context(|| format!("`{tenant}` is not a valid tenant name"))?;
+        }
+        Ok(credentials)
+    }
+
+    fn token(&self) -> Result<Option<String>> {
+        let read = |path: PathBuf| fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()));
+        match &self.token_file {
+            Some(path) => read(path.clone()).map(Some),
+            None => match variable("MILLPOND_TOKEN") {
+                Some(token) => Ok(Some(token)),
+                None => variable("MILLPOND_TOKEN_FILE").map(PathBuf::from).map(read).transpose(),
+            },
+        }
+    }
+
+    fn tls(&self) -> Result<rustls::ClientConfig> {
+        let authority = file(self.authority.as_deref(), "MILLPOND_AUTHORITY");
+        let certificate = file(self.certificate.as_deref(), "MILLPOND_CERTIFICATE");
+        let key = file(self.key.as_deref(), "MILLPOND_KEY");
+        let shows = match (&certificate, &key) {
+            (Some(certificate), Some(key)) => Some((certificate.as_path(), key.as_path())),
+            (None, None) => None,
+            (Some(_), None) => bail!("a client certificate requires its private key: pass --key"),
+            (None, Some(_)) => bail!("a private key requires its certificate: pass --certificate"),
+        };
+        Ok(tls::client_config(authority.as_deref(), shows)?)
+    }
+}

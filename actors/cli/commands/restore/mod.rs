@@ -1,0 +1,428 @@
+//! `millpond restore`: replays a backup into a cluster with any number of nodes and shards.
+//!
+//! A shard's segments are replayed in order, and each request is sent only after the previous one is committed, which preserves the order
+//! within a stream. Several shards are replayed concurrently. Requests that were sent but not recorded as done are resent with the same
+//! idempotency keys, so an interrupted restore is resumed by running the same command again.
+//!
+//! Tenant limits are restored before the first record, because a tenant's retention hides records. Tokens are restored after the last
+//! record.
+
+mod access;
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use clap::Args as ClapArgs;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use hyper::{Method, StatusCode};
+use millpond::access::AUDIT_TENANT;
+use millpond::backup::replay::{Replay, Request};
+use millpond::backup::{
+    LimitsPlan, Manifest, RestoreProgress, RetentionEntry, RuleEntry, SegmentEntry, SegmentImage, ShardEntry,
+};
+use millpond::block::l0::Encoder;
+use millpond::config::StoreUrl;
+use millpond::id::{ClusterId, ShardId};
+use millpond::limits;
+use millpond_actors::backup::store::Store;
+use millpond_actors::moment;
+use millpond_actors::testbed::observe::{self, ShardView};
+use millpond_api::backup::{BackupReport, RetentionReport, RetentionRuleReport};
+use millpond_api::restore::{STEPS, Step, StepReport, StepRequest};
+use millpond_client::http::{Answer, Client, Outcome};
+use serde::Deserialize;
+
+use super::backup::{Progress, chosen, store_argument};
+use super::{CredentialsArgs, NodesArgs, ask, counted, human_bytes, node_argument, now};
+
+/// Timeout for one attempt. A node responds with 504 before it expires.
+const ATTEMPT: Duration = Duration::from_secs(15);
+/// Initial and maximum retry delay.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Page size for checking that the cluster is empty. Small, because records can be large.
+const PAGE_RECORDS: usize = 100;
+/// Number of a segment's requests to encode ahead of the one in flight.
+const REQUESTS_AHEAD_MAX: usize = 2;
+
+/// Restore a backup into an empty cluster
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond restore --from file:///var/backups/millpond --to http://127.0.0.1:3101
+  millpond restore --from s3://bucket/millpond --backup 20261121T200509Z-1a2b3c4d --to http://10.0.0.1:3100
+
+The target cluster can have a different number of nodes and shards than the original. It must be empty, except for its own audit
+records. A restore requires the `admin` role for all tenants.
+
+If a restore fails or is interrupted, run the same command again to resume it. Progress is saved in the backup store, so the
+store's credentials must allow writes.
+
+Retention is configured per cluster. If the target's settings differ from those in the backup, the restore stops before storing
+anything and prints the settings to use, because it could otherwise expose hidden records or delete retained ones. Pass
+--other-retention to continue anyway.
+
+Tenant limits are restored before any records. Tokens are restored only with --tokens, because a token that was revoked after the
+backup would become valid again. You can add --tokens in a second run.
+
+Deduplication state is not restored: if a client resends a request from before the backup, its records are stored again.
+
+Exit codes: 0 all records are stored on a majority of replicas, 1 failure, 2 usage error."#)]
+pub(crate) struct Args {
+    /// URL of the backup store
+    #[arg(long, value_name = "URL", value_parser = store_argument)]
+    from: StoreUrl,
+    /// Backup to restore; defaults to the newest
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    #[command(flatten)]
+    nodes: ToArgs,
+    /// Restore even if this cluster's retention settings differ from those in the backup
+    #[arg(long)]
+    other_retention: bool,
+    /// Also restore the tokens, including any that were revoked after the backup
+    #[arg(long)]
+    tokens: bool,
+    /// How long to retry a request before the restore fails
+    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = moment::parse_duration)]
+    patience: Duration,
+}
+
+/// The target cluster.
+#[derive(ClapArgs, Debug)]
+struct ToArgs {
+    /// URL of a node of the target cluster; repeat it to fail over to the next node
+    #[arg(long = "to", value_name = "URL", required = true, value_parser = node_argument)]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    credentials: CredentialsArgs,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    let store = Store::open(&args.from)?;
+    let manifest = chosen(&store, &args.from, args.backup).await?;
+    let nodes = NodesArgs::new(args.nodes.nodes, args.nodes.credentials);
+    let client = nodes.client(ATTEMPT)?;
+    let report: BackupReport = ask(&nodes, "/api/v1/backup").await?;
+    let cluster = report.cluster.context("the cluster has not formed yet")?;
+    let cluster = ClusterId(u128::from_str_radix(&cluster, 16).context("unexpected response")?);
+    let saved = store.access(&manifest.id).await?;
+    let noted = store.progress(&manifest.id, cluster).await?;
+    if !args.other_retention {
+        same_retention(manifest.retention.as_ref(), report.retention.map(retention_entry).as_ref())?;
+    }
+    match &noted {
+        Some(noted) if noted.finished => {}
+        Some(noted) if !noted.is_fresh(now()) => bail!(
+            "this restore stopped at {}, too long ago to resume: the cluster can no longer deduplicate what it already stored. \
+             Restore into a new cluster",
+            moment::format(noted.updated)
+        ),
+        Some(_) => eprintln!("resuming an earlier restore"),
+        None => refuse_records(&client, &nodes.urls()).await?,
+    }
+    let mut progress = noted.unwrap_or_else(|| RestoreProgress::new(&manifest.id, cluster, now()));
+    let target = Target { client, nodes: nodes.urls(), patience: args.patience, backup: manifest.id.clone() };
+    let limits = match &saved {
+        Some(saved) if !progress.limits => access::plan(&nodes, saved, args.other_retention).await?,
+        Some(_) => LimitsPlan::default(),
+        None => {
+            say!("{}", access::not_saved(&manifest))?;
+            LimitsPlan::default()
+        }
+    };
+    if !progress.finished {
+        target.audit(Step::Begin).await?;
+    }
+    access::restore_limits(&target, limits).await?;
+    progress.limits = true;
+    store.note(&progress).await?;
+    if progress.finished {
+        let has_tokens_left = !progress.tokens && saved.as_ref().is_some_and(|saved| !saved.tokens.is_empty());
+        let rest = if has_tokens_left { "only its tokens remain" } else { "there is nothing to do" };
+        say!("backup {} was already restored into this cluster; {rest}", manifest.id)?;
+    } else {
+        progress = restore_records(&store, &target, &manifest, progress).await?;
+    }
+    let Some(saved) = saved.filter(|saved| !saved.tokens.is_empty()) else { return Ok(ExitCode::SUCCESS) };
+    if progress.tokens {
+        say!("its tokens were already restored")?;
+    } else if args.tokens {
+        access::restore_tokens(&target, &saved.tokens).await?;
+        store.note(&RestoreProgress { tokens: true, ..progress }).await?;
+    } else {
+        say!("{}", access::left_out(&saved.tokens))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sends the records that `progress` does not list as stored. Returns the progress, marked as finished.
+async fn restore_records(
+    store: &Store,
+    target: &Target,
+    manifest: &Manifest,
+    progress: RestoreProgress,
+) -> Result<RestoreProgress> {
+    let (all, began) = (manifest.bytes(), Instant::now());
+    let bar = Progress::new(&format!("restore {}", manifest.id));
+    let state = Mutex::new(State { progress, noted: began, bar, bytes: 0, records: 0 });
+    let restore = Restore { store, target, state, all };
+    let outcome = restore.everything(manifest).await;
+    let state = restore.state.into_inner().unwrap_or_else(PoisonError::into_inner);
+    state.bar.end();
+    outcome?;
+    let (records, took) = (counted(state.records, "records"), began.elapsed().as_secs_f64());
+    say!("restored backup {}: {records} ({}) sent in {took:.1} s", manifest.id, human_bytes(all))?;
+    Ok(state.progress)
+}
+
+fn retention_entry(RetentionReport { age, bytes, rules }: RetentionReport) -> RetentionEntry {
+    let rule = |RetentionRuleReport { selector, age, tenant }| RuleEntry { selector, age, tenant };
+    RetentionEntry { age, bytes, rules: rules.into_iter().map(rule).collect() }
+}
+
+/// Fails if both clusters report their retention settings and they differ.
+fn same_retention(there: Option<&RetentionEntry>, here: Option<&RetentionEntry>) -> Result<()> {
+    let (Some(there), Some(here)) = (there, here) else { return Ok(()) };
+    if there == here {
+        return Ok(());
+    }
+    bail!(
+        "the retention settings of this cluster differ from those in the backup, so restoring could expose hidden records, or hide \
+         or delete visible ones:\n  backup:  {}\n  cluster: {}\nSet the following in the cluster file of every node and restart the \
+         nodes, or continue with --other-retention:\n\n{}",
+        kept(there),
+        kept(here),
+        table(there)?
+    )
+}
+
+/// Describes retention settings in one line.
+fn kept(RetentionEntry { age, bytes, rules }: &RetentionEntry) -> String {
+    let rule = |RuleEntry { selector, age, tenant }: &RuleEntry| {
+        let tenant = tenant.as_ref().map_or_else(String::new, |tenant| format!(" of {tenant}"));
+        format!("{selector}{tenant} shown for {age}")
+    };
+    let age = age.iter().map(|age| format!("kept for {age}"));
+    let bytes = bytes.iter().map(|bytes| format!("at most {bytes}"));
+    let words: Vec<String> = age.chain(bytes).chain(rules.iter().map(rule)).collect();
+    if words.is_empty() { "kept forever".to_owned() } else { words.join(", ") }
+}
+
+/// Formats retention settings as a cluster file's TOML table.
+fn table(retention: &RetentionEntry) -> Result<String> {
+    let table = toml::to_string(&BTreeMap::from([("retention", retention)]))?;
+    Ok(if retention == &RetentionEntry::default() { "# without [retention]".to_owned() } else { table })
+}
+
+/// Fails unless the leader of every shard reports it empty. Ignores audit records, which a secured cluster writes on its own.
+async fn refuse_records(client: &Client, nodes: &[String]) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Page {
+        next: u64,
+        end: u64,
+        records: Vec<Owned>,
+    }
+    #[derive(Deserialize)]
+    struct Owned {
+        tenant: String,
+    }
+    let node = nodes.first().context("no node URL was given")?;
+    for ShardView { shard, .. } in observe::shards(client, node).await? {
+        let mut from = 0;
+        loop {
+            let url = format!("{node}/api/v1/shards/{shard}/records?from={from}&limit={PAGE_RECORDS}&source=leader");
+            let answer = client.request(Method::GET, &url, &[("accept", "application/json")], Bytes::new()).await?;
+            if !answer.status.is_success() {
+                return Err(refusal(&url, answer.status, &answer.text()));
+            }
+            let page: Page = serde_json::from_slice(&answer.body).context("unexpected response")?;
+            if page.records.iter().any(|record| record.tenant != AUDIT_TENANT) {
+                bail!("the cluster already has records (shard {shard}): restore into an empty cluster");
+            }
+            if page.next >= page.end {
+                break;
+            }
+            ensure!(page.next > from, "{url}: paging did not advance past offset {from}");
+            from = page.next;
+        }
+    }
+    Ok(())
+}
+
+/// The cluster that a backup is restored into.
+struct Target {
+    client: Client,
+    nodes: Vec<String>,
+    patience: Duration,
+    backup: String,
+}
+
+impl Target {
+    /// Sends a request to each node in rotation until one applies or rejects it.
+    async fn send(&self, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
+        let (began, mut backoff) = (Instant::now(), BACKOFF.0);
+        for node in self.nodes.iter().cycle() {
+            let answer = self.client.request(Method::POST, &format!("{node}{path}"), headers, body.clone()).await;
+            let received = answer.as_ref().ok().cloned();
+            match Outcome::of(answer) {
+                Outcome::Stored { .. } => return received.context("no response"),
+                Outcome::Refused { text, .. } => return received.context(text),
+                Outcome::Again { reason, .. } if began.elapsed() >= self.patience => {
+                    bail!(
+                        "not acknowledged within {:?}; run the same command again to resume. Last error: {reason}",
+                        self.patience
+                    );
+                }
+                Outcome::Again { .. } => {
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(BACKOFF.1);
+                }
+            }
+        }
+        bail!("no node URL was given")
+    }
+
+    /// Stores a request's records on a majority of replicas.
+    async fn store(&self, request: Request) -> Result<()> {
+        let (key, path) = (request.key.to_string(), "/api/v1/restore");
+        let headers = [("content-type", "application/octet-stream"), ("idempotency-key", key.as_str())];
+        let answer = self.send(path, &headers, request.body).await?;
+        if answer.status.is_success() { Ok(()) } else { Err(refusal(path, answer.status, &answer.text())) }
+    }
+
+    /// Runs a restore step on the cluster. Returns `None` if its version does not support steps.
+    async fn step(&self, step: Step) -> Result<Option<StepReport>> {
+        let body = serde_json::to_vec(&StepRequest { backup: self.backup.clone(), step })?;
+        let answer = self.send(STEPS, &[("content-type", "application/json")], body.into()).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        if !answer.status.is_success() {
+            return Err(refusal(STEPS, answer.status, &answer.text()));
+        }
+        serde_json::from_slice(&answer.body).context("unexpected response")
+    }
+
+    /// Records a step in the cluster's audit log.
+    async fn audit(&self, step: Step) -> Result<()> {
+        self.step(step).await.map(drop)
+    }
+}
+
+struct Restore<'a> {
+    store: &'a Store,
+    target: &'a Target,
+    state: Mutex<State>,
+    /// Total bytes of all segments.
+    all: u64,
+}
+
+struct State {
+    progress: RestoreProgress,
+    noted: Instant,
+    bar: Progress,
+    bytes: u64,
+    records: u64,
+}
+
+impl Restore<'_> {
+    async fn everything(&self, manifest: &Manifest) -> Result<()> {
+        let shards = stream::iter(&manifest.shards).map(|shard| self.shard(shard));
+        let shards: Vec<()> = shards.buffer_unordered(limits::RESTORE_SHARDS_AT_ONCE).try_collect().await?;
+        drop(shards);
+        self.target.audit(Step::End { records: manifest.records() }).await?;
+        let progress = self.change(|state| {
+            (state.progress.finished, state.progress.updated) = (true, now());
+            state.progress.clone()
+        });
+        Ok(self.store.note(&progress).await?)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn shard(&self, shard: &ShardEntry) -> Result<()> {
+        let done = self.change(|state| state.progress.done.get(&shard.shard).copied().unwrap_or(0));
+        for (number, entry) in shard.segments.iter().enumerate() {
+            if number >= done {
+                let place = || format!("shard {}, offsets {} to {}", shard.shard, entry.from, entry.to);
+                self.segment(ShardId(shard.shard), *entry).await.with_context(place)?;
+            }
+            let note = self.change(|state| {
+                state.bytes += entry.bytes;
+                let held = state.progress.done.entry(shard.shard).or_default();
+                *held = (*held).max(number + 1);
+                state.bar.show(state.bytes, self.all, &format!("{} records", state.records));
+                let due = state.noted.elapsed() >= limits::RESTORE_NOTE_EVERY;
+                due.then(|| {
+                    (state.noted, state.progress.updated) = (Instant::now(), now());
+                    state.progress.clone()
+                })
+            });
+            if let Some(progress) = note {
+                self.store.note(&progress).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn segment(&self, shard: ShardId, entry: SegmentEntry) -> Result<()> {
+        let bytes = self.store.segment(&entry).await?;
+        let (sender, mut requests) = tokio::sync::mpsc::channel(REQUESTS_AHEAD_MAX);
+        let backup = self.target.backup.clone();
+        let encoding = tokio::task::spawn_blocking(move || {
+            let rows = SegmentImage::open(shard, &entry, bytes)?.rows()?;
+            let (mut replay, mut encoder) = (Replay::new(&backup, shard, &entry, rows), Encoder::new());
+            while let Some(request) = replay.next(&mut encoder) {
+                if sender.blocking_send(request).is_err() {
+                    break;
+                }
+            }
+            Ok::<_, millpond::backup::BackupError>(())
+        });
+        while let Some(request) = requests.recv().await {
+            let records = request.records as u64;
+            self.target.store(request).await?;
+            self.change(|state| state.records += records);
+        }
+        Ok(encoding.await??)
+    }
+}
+
+fn refusal(url: &str, status: StatusCode, text: &str) -> anyhow::Error {
+    anyhow!("{url}: {status}: {text}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retention_mismatch_shows_both_settings_and_what_to_configure() {
+        let rule = |tenant: Option<&str>| RuleEntry {
+            selector: r#"{app="debug"}"#.to_owned(),
+            age: "1d".to_owned(),
+            tenant: tenant.map(str::to_owned),
+        };
+        let there = RetentionEntry {
+            age: Some("30d".to_owned()),
+            bytes: Some("500 GiB".to_owned()),
+            rules: vec![rule(None), rule(Some("acme"))],
+        };
+        assert!(same_retention(Some(&there), Some(&there.clone())).is_ok());
+        assert!(same_retention(Some(&there), None).is_ok() && same_retention(None, Some(&there)).is_ok());
+        let said = same_retention(Some(&there), Some(&RetentionEntry::default())).unwrap_err().to_string();
+        assert!(said.contains("  cluster: kept forever\n"), "{said}");
+        let shown = "kept for 30d, at most 500 GiB, {app=\"debug\"} shown for 1d, {app=\"debug\"} of acme shown for 1d";
+        assert!(said.contains(shown), "{said}");
+        let (_, table) = said.split_once("\n\n").unwrap();
+        let read: toml::Table = table.parse().unwrap();
+        assert_eq!(read["retention"]["rules"].as_array().unwrap().len(), 2, "{table}");
+        let said = same_retention(Some(&RetentionEntry::default()), Some(&there)).unwrap_err().to_string();
+        assert!(said.ends_with("# without [retention]"), "{said}");
+    }
+}

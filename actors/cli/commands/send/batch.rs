@@ -1,0 +1,255 @@
+//! Collects lines into push bodies of about 1 MiB.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use millpond::normalize::Normalizer;
+use millpond::reader::{Entry, Reader};
+use millpond::time::Time;
+use millpond_client::http::{self, StreamBody};
+use millpond_client::input::Line;
+use tokio::sync::mpsc;
+
+use super::dates::Dates;
+use super::key::{Inputs, Keys};
+use super::place::Place;
+use super::reading::Reading;
+use crate::commands::{now, selector};
+
+/// Maximum time that a line waits for its batch to fill.
+pub(super) const LINGER: Duration = Duration::from_millis(500);
+/// Maximum number of problems per file to report individually.
+const REFUSED_NAMED_MAX: usize = 5;
+
+const INVALID_TIME: &str = "an invalid timestamp or a two-digit year: such records get the current time. If the timestamp has no zone and appears to be in the \
+ future, set the zone with --timezone";
+const AMBIGUOUS_DATE: &str = "a date with an ambiguous day and month order that the other dates do not resolve: such records get the current time. Set the order \
+ with --date-order dmy or --date-order mdy";
+const OTHER_ORDER: &str =
+    "a date that is valid only in the opposite order to --date-order: it is parsed in that order, so check the flag";
+
+/// An encoded batch of records, ready to send.
+pub(super) struct Batch {
+    pub(super) body: Bytes,
+    pub(super) key: String,
+    pub(super) records: usize,
+    pub(super) line_bytes: usize,
+    pub(super) read_bytes: u64,
+    /// The checkpoint to save once the batch is stored.
+    pub(super) reached: Option<Reached>,
+}
+
+/// A checkpoint waiting to be saved.
+pub(super) struct Reached {
+    pub(super) place: Arc<Place>,
+    pub(super) state: Vec<u8>,
+}
+
+/// A message from a reader thread to the sender.
+pub(super) enum News {
+    Batch(Batch),
+    /// A warning that does not fail the command, such as a temporary read error.
+    Said(String),
+    /// Some input was permanently skipped or truncated.
+    Refused(String),
+}
+
+/// Builds the batches of one file.
+pub(super) struct Batcher {
+    name: String,
+    labels: Vec<(String, String)>,
+    defaults: Vec<(String, String)>,
+    normalizer: Normalizer,
+    pub(super) dates: Dates,
+    pub(super) keys: Keys,
+    streams: BTreeMap<String, StreamBody>,
+    encoded: usize,
+    last: i64,
+    read_bytes: u64,
+    began: Instant,
+    refused: usize,
+    /// The timestamp warnings already printed.
+    warned: Vec<&'static str>,
+    news: mpsc::Sender<News>,
+}
+
+impl Batcher {
+    /// Encoded bytes at which a batch is closed.
+    const BYTES: usize = 1 << 20;
+
+    pub(super) fn new(
+        file: &Path,
+        reading: &Reading,
+        labels: &[(String, String)],
+        inputs: Inputs,
+        news: mpsc::Sender<News>,
+    ) -> Self {
+        let name = file.file_name().and_then(|name| name.to_str()).unwrap_or("");
+        let stem = name.split('.').find(|part| !part.is_empty() && *part != "-").unwrap_or("stdin");
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        let mut defaults = vec![("service_name".to_owned(), stem.to_owned())];
+        if !host.is_empty() {
+            defaults.push(("host".to_owned(), host));
+        }
+        Self {
+            normalizer: reading.normalizer(file),
+            dates: reading.dates(file),
+            keys: Keys::new(file, inputs),
+            name: file.display().to_string(),
+            labels: labels.to_vec(),
+            defaults,
+            streams: BTreeMap::new(),
+            encoded: 0,
+            last: 0,
+            read_bytes: 0,
+            began: Instant::now(),
+            refused: 0,
+            warned: Vec::new(),
+            news,
+        }
+    }
+
+    /// Queues a message for the sender. Returns false if the sender has stopped.
+    #[must_use]
+    pub(super) fn tell(&self, news: News) -> bool {
+        self.news.blocking_send(news).is_ok()
+    }
+
+    /// Adds records from `reader` until it is empty or the batch is full. Returns false if the sender has stopped.
+    #[must_use]
+    pub(super) fn fill(&mut self, reader: &mut Reader) -> bool {
+        self.take_while(reader, |batcher| !batcher.is_full())
+    }
+
+    /// Adds all available records from `reader`. Returns false if the sender has stopped.
+    #[must_use]
+    pub(super) fn take_all(&mut self, reader: &mut Reader) -> bool {
+        self.take_while(reader, |_| true)
+    }
+
+    fn take_while(&mut self, reader: &mut Reader, has_room: impl Fn(&Self) -> bool) -> bool {
+        self.normalizer.moment.now = now();
+        reader.is_now(self.normalizer.moment.now);
+        while has_room(self)
+            && let Some(read) = self.dates.next(reader)
+        {
+            let goes_on = match read {
+                Ok(entry) => self.take(entry),
+                Err(refused) => self.complain(refused),
+            };
+            if !goes_on {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn take(&mut self, Entry { line: number, mut record }: Entry) -> bool {
+        self.normalizer.date_order = self.dates.order();
+        let is_undecided = record.time.is_ambiguous() && self.normalizer.date_order.is_none();
+        let is_contrary = matches!(record.time, Time::Ordered(_, order) if self.normalizer.date_order.is_some_and(|given| given != order));
+        self.normalizer.normalize(&mut record);
+        let problems =
+            [(is_undecided, AMBIGUOUS_DATE), (is_contrary, OTHER_ORDER), (record.time == Time::Invalid, INVALID_TIME)];
+        if let Some((_, warning)) = problems.into_iter().find(|(has, _)| *has)
+            && !self.warned.contains(&warning)
+        {
+            self.warned.push(warning);
+            if !self.tell(News::Said(format!("{}: line {number} has {warning}", self.name))) {
+                return false;
+            }
+        }
+        let (line, is_cut) = Line::of(record, &self.labels);
+        self.push(&line);
+        !is_cut
+            || self
+                .complain(format_args!("line {number} is too long: it is stored truncated, with the field `truncated`"))
+    }
+
+    /// Reports a skipped or truncated record, up to `REFUSED_NAMED_MAX` per file. Returns false if the sender has stopped.
+    fn complain(&mut self, why: impl std::fmt::Display) -> bool {
+        self.refused += 1;
+        self.refused > REFUSED_NAMED_MAX || self.tell(News::Refused(format!("{}: {why}", self.name)))
+    }
+
+    fn push(&mut self, line: &Line) {
+        if self.streams.is_empty() {
+            self.began = Instant::now();
+        }
+        let labels = self.labels.iter().chain(&line.labels).chain(&self.defaults);
+        let text = selector(labels.map(|(name, value)| (name.as_str(), value.as_str())));
+        // Lines without a timestamp get strictly increasing ones, which preserves their order.
+        let timestamp = line.timestamp.unwrap_or_else(|| {
+            self.last = now().max(self.last + 1);
+            self.last
+        });
+        let stream = self.streams.entry(text).or_insert_with_key(|labels| StreamBody::new(labels.as_str()));
+        let before = stream.encoded_bytes();
+        let metadata = line.metadata.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        stream.push(timestamp, &line.text, metadata);
+        self.encoded += stream.encoded_bytes() - before;
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.encoded >= Self::BYTES
+    }
+
+    /// Returns how much longer the pending lines may wait, or `None` if there are none.
+    pub(super) fn patience(&self) -> Option<Duration> {
+        (!self.streams.is_empty()).then(|| LINGER.saturating_sub(self.began.elapsed()))
+    }
+
+    /// Queues the pending lines as a batch. `consumed` is the total input read so far. Returns false if the sender has stopped.
+    #[must_use]
+    pub(super) fn hand_over(&mut self, consumed: u64, reached: Option<Reached>) -> bool {
+        let streams = std::mem::take(&mut self.streams);
+        self.encoded = 0;
+        let read_bytes = consumed - self.read_bytes;
+        self.read_bytes = consumed;
+        if streams.is_empty() {
+            return !self.news.is_closed();
+        }
+        let body = http::encode(streams.values());
+        let batch = Batch {
+            key: self.keys.next(&body),
+            body,
+            records: streams.values().map(StreamBody::records).sum(),
+            line_bytes: streams.values().map(StreamBody::line_bytes).sum(),
+            read_bytes,
+            reached,
+        };
+        self.tell(News::Batch(batch))
+    }
+
+    /// Reports how many problems were not listed individually.
+    pub(super) fn end(&self) {
+        if let Some(more) = self.refused.checked_sub(REFUSED_NAMED_MAX).filter(|more| *more > 0) {
+            // If the sender has stopped, it has already reported why.
+            let _ = self.tell(News::Refused(format!("{}: {more} more records were truncated or not sent", self.name)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_defaults_to_the_file_name_and_label_flags_take_precedence() {
+        let labels = [("env".to_owned(), "test".to_owned())];
+        let mut batcher = Batcher::new(
+            Path::new("/var/log/nginx.access.log.gz"),
+            &Reading::default(),
+            &labels,
+            Inputs::default(),
+            mpsc::channel(1).0,
+        );
+        let brought = vec![("env".to_owned(), "no".to_owned()), ("host".to_owned(), "a".to_owned())];
+        batcher.push(&Line { labels: brought, text: "x".into(), ..Line::default() });
+        let streams: Vec<&str> = batcher.streams.keys().map(String::as_str).collect();
+        assert_eq!(streams, [r#"{env="test",host="a",service_name="nginx"}"#]);
+    }
+}

@@ -1,0 +1,393 @@
+//! `millpond send`: sends files, standard input or growing files to the push API in batches of about 1 MiB.
+//!
+//! Reading and encoding run on threads. Batches are sent one at a time, so a stream keeps the order of its file. An unacknowledged batch is
+//! retried with the same idempotency key, so it is stored only once.
+
+mod batch;
+mod dates;
+mod follow;
+mod key;
+mod place;
+mod reading;
+
+use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use clap::Args as ClapArgs;
+use hyper::StatusCode;
+use indicatif::{ProgressBar, ProgressStyle};
+use millpond::reader::Reader;
+use millpond_actors::moment;
+use millpond_client::http::{Acknowledged, PushError, Pusher};
+use millpond_client::input;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use self::batch::{Batch, Batcher, LINGER, News};
+use self::follow::Follower;
+use self::key::Inputs;
+use self::place::Place;
+use self::reading::{Reading, regular_file};
+use super::{RecordsArgs, counted, human_bytes, label_argument};
+
+/// Number of batches to read ahead of the one in flight.
+const BATCHES_AHEAD_MAX: usize = 2;
+/// Number of chunks to read ahead of the one being parsed.
+const PIECES_AHEAD_MAX: usize = 4;
+/// Print a notice if a batch takes longer than this.
+const QUIET_FOR: Duration = Duration::from_secs(3);
+/// Timeout for one attempt. A node responds with 504 before it expires.
+const ATTEMPT: Duration = Duration::from_secs(15);
+/// With `--follow`, the delay before retrying a batch that exceeded the tenant's stream limit.
+const STREAM_LIMIT_WAIT: Duration = Duration::from_secs(2);
+
+/// Send log lines from files or standard input
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond send /var/log/syslog                        send a file, labelled service_name=syslog
+  millpond send --label service_name=api app.log.zst   gzip, zstd, xz and bzip2 are decompressed
+  journalctl -o json -f | millpond send --label service_name=journal
+  millpond send --follow /var/log/nginx/access.log     follow a file, including across log rotation
+  millpond send events.ndjson                          JSON objects with a time, message, level, ...
+  millpond send --timezone Asia/Shanghai pg.log        a file from a host in another time zone
+  millpond send --multiline '^\d{4}-' app.log          each line that starts with a year begins a record
+
+The format is detected from the content: JSON, CSV, W3C logs, syslog, Docker and Kubernetes logs, or plain text. A stack trace
+is stored as one record. In a JSON object or CSV row, the service, `host`, `level` and the members of `labels` become labels,
+and everything else becomes fields. Fields that do not fit are moved into the line. An overlong line is truncated and gets the
+field `truncated`.
+
+A record keeps its own timestamp, or gets the current time if it has none. A timestamp in the future or in 1970 is replaced, and
+the original is kept in `original_timestamp`.
+
+If every record has a timestamp, sending the same input again within a day stores nothing new; --no-dedup disables this.
+Deduplication works on batches of about 1 MiB. A batch is stored again if it has changed, like the last batch of a file that
+has grown, or if any of its records has no timestamp.
+
+--follow saves its position in each file to a checkpoint file and resumes there after a restart. Delete the checkpoint to send
+everything again. If a stream exceeds the tenant's stream limit, --follow waits until the stream is accepted.
+
+Exit codes: 0 all records are stored on a majority of replicas, 1 some were rejected, truncated or not acknowledged, 2 usage
+error."#)]
+pub(crate) struct Args {
+    /// Files to send; if omitted or `-`, reads standard input
+    files: Vec<PathBuf>,
+    /// Keep sending lines as they are appended to the files
+    #[arg(long, short)]
+    follow: bool,
+    /// Add a label to every record; can be repeated, and overrides a label of the same name in the input
+    #[arg(long = "label", short, value_name = "NAME=VALUE", value_parser = label_argument)]
+    labels: Vec<(String, String)>,
+    #[command(flatten)]
+    reading: Reading,
+    /// Directory for the checkpoints of --follow [default: systemd's state directory, or ~/.local/state/millpond]
+    #[arg(long, value_name = "DIR", requires = "follow")]
+    state: Option<PathBuf>,
+    /// Store the input even if identical input was stored before, for programs that log identical lines within a second
+    #[arg(long)]
+    no_dedup: bool,
+    /// How long to retry a batch before failing; with --follow, retries never time out
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = moment::parse_duration)]
+    patience: Duration,
+    #[command(flatten)]
+    nodes: RecordsArgs,
+}
+
+#[derive(Default)]
+struct Summary {
+    records: usize,
+    line_bytes: usize,
+    again: u32,
+    /// Number of records that nodes rejected.
+    refused: usize,
+    /// Number of files, or parts of files, that could not be read.
+    unsent: usize,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    if let Some(conflict) = args.reading.conflict() {
+        eprintln!("error: {conflict}");
+        return Ok(ExitCode::from(2));
+    }
+    let stdin = PathBuf::from("-");
+    let files = if args.files.is_empty() { vec![stdin] } else { args.files.clone() };
+    if args.follow && files.iter().any(|file| file.as_os_str() == "-") {
+        bail!("--follow requires files; standard input is always read until it ends");
+    }
+    for file in files.iter().filter(|file| file.as_os_str() != "-") {
+        File::open(file).with_context(|| format!("cannot read {}", file.display()))?;
+    }
+    let bar = progress(&args, &files);
+    let mut news = read(&args, files);
+    let began = Instant::now();
+    let patience = if args.follow { Duration::MAX } else { args.patience };
+    let nodes = args.nodes.chosen();
+    let mut pusher = Pusher::new(nodes.client(ATTEMPT)?, nodes.urls(), 0, patience);
+    pusher.is_lenient = true;
+    let mut summary = Summary::default();
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // A random suffix makes this run's idempotency keys unique.
+    let run = if args.no_dedup { format!("-{:016x}", RandomState::new().hash_one(())) } else { String::new() };
+    let interrupted = loop {
+        let heard = tokio::select! {
+            heard = news.recv() => heard,
+            _ = interrupt.recv() => break true,
+            _ = terminate.recv() => break true,
+        };
+        let batch = match heard {
+            None => break false,
+            Some(News::Batch(batch)) => Batch { key: batch.key + &run, ..batch },
+            Some(News::Said(said)) => {
+                bar.suspend(|| eprintln!("{said}"));
+                continue;
+            }
+            Some(News::Refused(why)) => {
+                bar.suspend(|| eprintln!("{why}"));
+                summary.unsent += 1;
+                continue;
+            }
+        };
+        tokio::select! {
+            sent = send(&mut pusher, batch, &mut summary, &bar) => sent?,
+            // SIGTERM lets the current batch finish, unless it is stalled.
+            () = async { sleep(QUIET_FOR).await; terminate.recv().await; } => break true,
+            _ = interrupt.recv() => {
+                bar.suspend(|| eprintln!("interrupted: the batch in flight may or may not have been stored"));
+                break true;
+            }
+        }
+    };
+    bar.finish_and_clear();
+    report(&summary, began.elapsed());
+    let failed = summary.refused + summary.unsent > 0 || (interrupted && !args.follow);
+    Ok(ExitCode::from(u8::from(failed)))
+}
+
+/// Reads the files in the background: in sequence on one thread, or with `--follow` on one thread each.
+fn read(args: &Args, files: Vec<PathBuf>) -> mpsc::Receiver<News> {
+    let (sender, news) = mpsc::channel(BATCHES_AHEAD_MAX);
+    let (reading, labels, inputs) = (args.reading.clone(), args.labels.clone(), Inputs::default());
+    if !args.follow {
+        thread::spawn(move || read_files(&files, &reading, &labels, &sender));
+        return news;
+    }
+    let folder = args.state.clone().unwrap_or_else(place::folder);
+    let way = format!("{:?} {:?}", args.labels, args.nodes.chosen().urls());
+    for file in files {
+        let place = Place::new(&folder, &file, &way);
+        let batcher = Batcher::new(&file, &reading, &labels, inputs.clone(), sender.clone());
+        let follower = Follower::new(&file, reading.clone(), place, batcher);
+        thread::spawn(move || follower.run());
+    }
+    news
+}
+
+/// Sends a batch with retries, and prints a notice if it is slow.
+async fn push(pusher: &mut Pusher, batch: &Batch, bar: &ProgressBar) -> Result<Acknowledged, PushError> {
+    let patience = pusher.patience;
+    let mut pushing = std::pin::pin!(pusher.push_as(Some(&batch.key), &batch.body));
+    match timeout(QUIET_FOR, &mut pushing).await {
+        Ok(pushed) => pushed,
+        Err(_) => {
+            let until = match patience {
+                Duration::MAX => "until it is stored".to_owned(),
+                patience => format!("for {} s (--patience)", patience.as_secs()),
+            };
+            let waited = QUIET_FOR.as_secs();
+            bar.suspend(|| eprintln!("batch not stored after {waited} s; retrying {until}"));
+            pushing.await
+        }
+    }
+}
+
+/// Returns the response text if the node rejected records because of the stream limit.
+fn excess_streams(pushed: &Result<Acknowledged, PushError>) -> Option<&str> {
+    let Err(PushError::Refused { text, .. }) = pushed else { return None };
+    text.contains("new streams refused").then_some(text)
+}
+
+async fn send(pusher: &mut Pusher, batch: Batch, summary: &mut Summary, bar: &ProgressBar) -> Result<()> {
+    let mut pushed = push(pusher, &batch, bar).await;
+    // The checkpoint must not move past records that can still be stored. A retry adds only the rejected streams.
+    if let Some(text) = excess_streams(&pushed).filter(|_| batch.reached.is_some()) {
+        bar.suspend(|| eprintln!("{text}\nwaiting until the tenant's stream limit allows these streams"));
+        while excess_streams(&pushed).is_some() {
+            sleep(STREAM_LIMIT_WAIT).await;
+            pushed = push(pusher, &batch, bar).await;
+        }
+    }
+    match pushed {
+        Ok(acknowledged) => {
+            summary.records += batch.records;
+            summary.line_bytes += batch.line_bytes;
+            summary.again += acknowledged.attempts - 1;
+        }
+        Err(PushError::Refused { status, text }) if status == StatusCode::BAD_REQUEST => {
+            bar.suspend(|| eprintln!("in a batch of {} records: {text}", batch.records));
+            // The error text says how many records were stored despite the error.
+            let stored = text.split_once(" records stored").and_then(|(stored, _)| stored.parse().ok()).unwrap_or(0);
+            summary.records += stored;
+            summary.refused += batch.records.saturating_sub(stored).max(1);
+        }
+        Err(error) => return Err(error).context(format!("after {} records", summary.records)),
+    }
+    if let Some(reached) = batch.reached
+        && let Err(error) = reached.place.save(&reached.state)
+    {
+        bar.suspend(|| {
+            eprintln!("cannot save the checkpoint: {error}; after a restart, these lines will be sent again")
+        });
+    }
+    bar.inc(batch.read_bytes);
+    bar.set_message(format!("{} records", summary.records));
+    Ok(())
+}
+
+fn report(summary: &Summary, took: Duration) {
+    let Summary { records, line_bytes, again, refused, .. } = summary;
+    let rate = *line_bytes as f64 / 1e6 / took.as_secs_f64().max(1e-9);
+    let bytes = human_bytes(*line_bytes as u64);
+    let records = counted(*records as u64, "records");
+    eprintln!("{records}, {bytes} stored in {:.1} s ({rate:.1} MB/s), {again} retries", took.as_secs_f64());
+    if *refused > 0 {
+        eprintln!("refused: {}", counted(*refused as u64, "records"));
+    }
+}
+
+fn progress(args: &Args, files: &[PathBuf]) -> ProgressBar {
+    let is_plain = |path: &PathBuf| {
+        let compressed = ["gz", "zst", "xz", "bz2"].map(std::ffi::OsStr::new);
+        path.extension().is_none_or(|extension| !compressed.contains(&extension))
+    };
+    let size = |file: &PathBuf| file.metadata().ok().filter(|_| is_plain(file)).map(|metadata| metadata.len());
+    let total: Option<u64> = if args.follow { None } else { files.iter().map(size).sum() };
+    let template = match total {
+        Some(_) => "{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {msg}",
+        None => "{spinner} {bytes} {bytes_per_sec} {msg}",
+    };
+    let bar = total.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
+    bar.set_style(ProgressStyle::with_template(template).expect("a valid template"));
+    bar
+}
+
+/// Reads the files in sequence and queues their batches.
+fn read_files(files: &[PathBuf], reading: &Reading, labels: &[(String, String)], news: &mpsc::Sender<News>) {
+    let inputs = Inputs::default();
+    for file in files {
+        let mut batcher = Batcher::new(file, reading, labels, inputs.clone(), news.clone());
+        match read_file(file, reading, &mut batcher) {
+            Ok(true) => batcher.end(),
+            Ok(false) => return,
+            Err(error) if !batcher.tell(News::Refused(format!("{}: {error}", file.display()))) => return,
+            Err(_) => {}
+        }
+    }
+}
+
+/// Reads one file into batches. Returns false if the sender has stopped.
+///
+/// Reads on a separate thread, because a pipe can deliver one line and then block for a long time.
+fn read_file(file: &Path, reading: &Reading, batcher: &mut Batcher) -> io::Result<bool> {
+    let (sender, pieces) = sync_channel(PIECES_AHEAD_MAX);
+    let path = file.to_owned();
+    thread::spawn(move || {
+        let opened = if path.as_os_str() == "-" { input::inflated(io::stdin()) } else { input::open(&path) };
+        let mut from = match opened {
+            Ok(from) => from,
+            Err(error) => return drop(sender.send(Err(error))),
+        };
+        loop {
+            let piece = input::piece(&mut *from);
+            let is_last = piece.as_ref().map_or(true, Bytes::is_empty);
+            if sender.send(piece).is_err() || is_last {
+                return;
+            }
+        }
+    });
+    let (mut reader, mut consumed) = (reading.reader(file), 0);
+    // A file must be split into the same batches on every run, or deduplication would fail. So only a pipe uses timeouts.
+    let is_pipe = regular_file(file).is_none();
+    // When the last chunk arrived. `None` once the pipe counts as paused.
+    let mut active: Option<Instant> = None;
+    loop {
+        let until_pause = active.map(|since| LINGER.saturating_sub(since.elapsed()));
+        let piece = match batcher.patience().into_iter().chain(until_pause).min().filter(|_| is_pipe) {
+            None => pieces.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            Some(patience) => pieces.recv_timeout(patience),
+        };
+        let (mut is_end, mut is_paused) = (false, false);
+        match piece {
+            Ok(piece) => {
+                let piece = piece?;
+                (is_end, active) = (piece.is_empty(), Some(Instant::now()));
+                consumed += piece.len() as u64;
+                if is_end { reader.end() } else { reader.feed(piece) }
+            }
+            Err(RecvTimeoutError::Timeout) => is_paused = active.take_if(|since| since.elapsed() >= LINGER).is_some(),
+            Err(RecvTimeoutError::Disconnected) => return Ok(true),
+        }
+        if is_paused {
+            reader.pause();
+        }
+        if !drain(&mut reader, batcher, consumed) {
+            return Ok(false);
+        }
+        let is_last = is_end || is_paused;
+        if is_last {
+            batcher.dates.stop_waiting();
+        }
+        let is_due = is_last || is_pipe && batcher.patience().is_some_and(|patience| patience.is_zero());
+        if is_due && !(drain(&mut reader, batcher, consumed) && batcher.hand_over(consumed, None)) {
+            return Ok(false);
+        }
+        if is_end {
+            return Ok(true);
+        }
+    }
+}
+
+/// Moves all available records into batches and queues each full one. Returns false if the sender has stopped.
+fn drain(reader: &mut Reader, batcher: &mut Batcher, consumed: u64) -> bool {
+    while batcher.fill(reader) {
+        if !batcher.is_full() {
+            return true;
+        }
+        if !batcher.hand_over(consumed, None) {
+            break;
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_of_a_file_is_in_one_batch_in_order() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("app.log");
+        let text: String = (0..40_000).map(|at| format!("line {at} {}\n", "x".repeat(60))).collect();
+        std::fs::write(&file, &text).unwrap();
+        let (sender, mut news) = mpsc::channel(16);
+        read_files(&[file], &Reading::default(), &[], &sender);
+        drop(sender);
+        let (mut records, mut bytes, mut read) = (0, 0, 0);
+        while let Some(news) = news.blocking_recv() {
+            let News::Batch(batch) = news else { panic!("the input is valid, so there should be only batches") };
+            records += batch.records;
+            bytes += batch.line_bytes;
+            read += batch.read_bytes;
+        }
+        assert_eq!((records, bytes, read), (40_000, text.len() - 40_000, text.len() as u64));
+    }
+}

@@ -1,0 +1,151 @@
+//! `millpond tenant`: manages per-tenant limits.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use clap::{Args as ClapArgs, Subcommand};
+use millpond::access::TenantLimits;
+use millpond_actors::moment;
+use millpond_api::access::TenantRequest;
+use serde_json::json;
+
+use super::admin::{post, table, told};
+use super::{NodesArgs, ask, bytes_argument, human_bytes};
+
+const PATH: &str = "/api/v1/tenants";
+
+/// Manage per-tenant limits on ingest, queries and retention
+#[derive(ClapArgs, Debug)]
+#[command(
+    after_help = r#"A request's tenant comes from its X-Scope-OrgID header or its token. Without a limit, a tenant is bounded only by the capacity
+of the nodes. A request that exceeds a limit gets a 429 response with the time to wait. Changes apply immediately on every node.
+
+An admin that is restricted to certain tenants can see only their limits, and can only lower them.
+
+Exit codes: 0 success, 1 failure."#
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Set(Set),
+    Clear(Clear),
+    List(List),
+}
+
+/// Set a tenant's limits, replacing all of its current limits
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond tenant set acme --rate 2MB --retention 30d
+  millpond tenant set ci --rate 500kB --burst 50MB --queries 2 --tails 1"#)]
+struct Set {
+    /// Tenant name
+    tenant: String,
+    /// Ingest limit in bytes of lines and metadata per second, across the cluster
+    #[arg(long, value_name = "BYTES", value_parser = bytes_argument)]
+    rate: Option<u64>,
+    /// Burst size; the default and minimum is ten seconds' worth of --rate
+    #[arg(long, value_name = "BYTES", value_parser = bytes_argument, requires = "rate")]
+    burst: Option<u64>,
+    /// Maximum number of streams per shard
+    #[arg(long, value_name = "N")]
+    streams: Option<u64>,
+    /// Maximum number of concurrent queries per node
+    #[arg(long, value_name = "N")]
+    queries: Option<u64>,
+    /// Maximum number of concurrent tails per node
+    #[arg(long, value_name = "N")]
+    tails: Option<u64>,
+    /// Retention period; older records are hidden from queries and rejected on ingest
+    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    retention: Option<Duration>,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Remove all of a tenant's limits
+#[derive(ClapArgs, Debug)]
+#[command(after_help = "Example:\n  millpond tenant clear acme")]
+struct Clear {
+    /// Tenant name
+    tenant: String,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// List the tenants that have limits
+#[derive(ClapArgs, Debug)]
+#[command(visible_alias = "ls", after_help = "Example:\n  millpond tenant list")]
+struct List {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the node's JSON response
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Set(args) => set(args).await?,
+        Command::Clear(Clear { tenant, nodes, json }) => change(&nodes, tenant, None, json).await?,
+        Command::List(args) => list(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn set(args: Set) -> Result<()> {
+    let Set { tenant, rate, burst, streams, queries, tails, retention, nodes, json } = args;
+    let retention_seconds = retention.map(|kept| kept.as_secs());
+    let limits = TenantLimits { rate_bytes: rate, burst_bytes: burst, streams, queries, tails, retention_seconds };
+    ensure!(
+        limits != TenantLimits::default(),
+        "no limit was given; to remove all limits, run `millpond tenant clear {tenant}`"
+    );
+    change(&nodes, tenant, Some(limits), json).await
+}
+
+async fn change(nodes: &NodesArgs, tenant: String, limits: Option<TenantLimits>, as_json: bool) -> Result<()> {
+    let request = TenantRequest { tenant, limits };
+    post(nodes, PATH, &serde_json::to_value(&request)?).await?;
+    let words = match limits {
+        Some(_) => format!("set the limits of tenant {}", request.tenant),
+        None => format!("removed the limits of tenant {}", request.tenant),
+    };
+    told(as_json, &json!({ "tenant": request.tenant, "limits": limits }), &words)
+}
+
+async fn list(args: &List) -> Result<()> {
+    let tenants: BTreeMap<String, TenantLimits> = ask(&args.nodes, PATH).await?;
+    if args.json {
+        return Ok(say!("{}", serde_json::to_string_pretty(&tenants)?)?);
+    }
+    let head = ["TENANT", "RATE", "BURST", "STREAMS", "QUERIES", "TAILS", "RETENTION"];
+    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    let shown = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+    let number = |value: Option<u64>| shown(value.map(|value| value.to_string()));
+    for (tenant, limits) in tenants {
+        let rate = limits.rate();
+        rows.push(vec![
+            tenant,
+            shown(rate.map(|rate| format!("{}/s", human_bytes(rate.bytes)))),
+            shown(rate.map(|rate| human_bytes(rate.burst))),
+            number(limits.streams),
+            number(limits.queries),
+            number(limits.tails),
+            shown(limits.retention_seconds.map(|kept| millpond::config::Span(Duration::from_secs(kept)).to_string())),
+        ]);
+    }
+    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
+    Ok(())
+}

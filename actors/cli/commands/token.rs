@@ -1,0 +1,155 @@
+//! `millpond token`: manages access tokens.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args as ClapArgs, Subcommand};
+use millpond::access::Role;
+use millpond_actors::moment;
+use millpond_actors::testbed::local::LocalCluster;
+use millpond_api::access::{TokenReport, TokenRequest};
+use millpond_client::http::Client;
+use serde_json::json;
+
+use super::admin::{post, table, told};
+use super::search::path_part;
+use super::{NodesArgs, ask};
+
+/// Create, list and revoke access tokens
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Roles:
+  write     send records
+  read      query records
+  operate   inspect and change nodes and the cluster
+  admin     all of the above, and manage tokens
+
+An admin cannot grant more access than it has. An admin that is restricted to certain tenants can create, list and revoke only
+tokens for those tenants. A token with an expiry can only create tokens that expire no later than it does.
+
+Create the first token on a node's host, using that node's admin key:
+  millpond token create me --role admin --token-file /var/lib/millpond/admin.key
+
+Clients send a token as `Authorization: Bearer TOKEN`, or as the Basic authentication password with any user name.
+
+Exit codes: 0 success, 1 failure."#)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Create(Create),
+    List(List),
+    Revoke(Revoke),
+}
+
+/// Create a token and print it. It cannot be shown again
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Examples:
+  millpond token create shipper --role write --tenant acme
+  millpond token create grafana --role read --select '{team="a"}' --expires 90d
+  millpond token create ci --role write,read > ci.token"#)]
+struct Create {
+    /// Token name, used to revoke the token and in the audit log
+    name: String,
+    /// Roles to grant: write, read, operate, admin
+    #[arg(long = "role", value_name = "ROLE", required = true, value_delimiter = ',')]
+    roles: Vec<Role>,
+    /// Restrict the token to these tenants; defaults to all tenants
+    #[arg(long = "tenant", value_name = "NAME", value_delimiter = ',')]
+    tenants: Vec<String>,
+    /// Restrict the token to reading streams that match this selector; defaults to all streams
+    #[arg(long, value_name = "SELECTOR")]
+    select: Option<String>,
+    /// Expire the token after this long; by default it is valid until revoked
+    #[arg(long, value_name = "DURATION", value_parser = moment::parse_duration)]
+    expires: Option<Duration>,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// List the tokens, without their secrets
+#[derive(ClapArgs, Debug)]
+#[command(visible_alias = "ls", after_help = "Example:\n  millpond token list --json | jq -r '.[].name'")]
+struct List {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the node's JSON response
+    #[arg(long)]
+    json: bool,
+}
+
+/// Revoke a token and close its open requests within a second. A partitioned node stops accepting it within ten seconds
+#[derive(ClapArgs, Debug)]
+#[command(after_help = "Example:\n  millpond token revoke shipper")]
+struct Revoke {
+    /// Token name
+    name: String,
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        Command::Create(args) => create(args).await?,
+        Command::List(args) => list(&args).await?,
+        Command::Revoke(args) => revoke(&args).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn create(args: Create) -> Result<()> {
+    let Create { name, roles, tenants, select, expires, nodes, json } = args;
+    let (roles, tenants) = (BTreeSet::from_iter(roles), BTreeSet::from_iter(tenants));
+    let request = TokenRequest { name, roles, tenants, select, expires_in: expires.map(|life| life.as_secs()) };
+    let answer = post(&nodes, "/api/v1/tokens", &serde_json::to_value(request)?).await?;
+    let report: TokenReport = serde_json::from_slice(&answer).context("unexpected response")?;
+    let token = report.token.clone().context("the response contains no token")?;
+    told(json, &serde_json::to_value(report)?, &token)
+}
+
+async fn list(args: &List) -> Result<()> {
+    let tokens: Vec<TokenReport> = ask(&args.nodes, "/api/v1/tokens").await?;
+    if args.json {
+        return Ok(say!("{}", serde_json::to_string_pretty(&tokens)?)?);
+    }
+    let mut rows = vec![["NAME", "ROLES", "TENANTS", "SEES", "CREATED", "EXPIRES"].map(str::to_owned).to_vec()];
+    let all = |text: String| if text.is_empty() { "all".to_owned() } else { text };
+    for TokenReport { name, roles, tenants, select, created, expires, .. } in tokens {
+        let roles: Vec<&str> = roles.iter().map(|role| role.as_str()).collect();
+        let tenants: Vec<String> = tenants.into_iter().collect();
+        let expires = expires.unwrap_or_else(|| "never".to_owned());
+        let (tenants, sees) = (all(tenants.join(",")), all(select.unwrap_or_default()));
+        rows.push(vec![name, roles.join(","), tenants, sees, created.unwrap_or_default(), expires]);
+    }
+    table(&rows).iter().try_for_each(|line| say!("{line}"))?;
+    Ok(())
+}
+
+async fn revoke(args: &Revoke) -> Result<()> {
+    post(&args.nodes, &format!("/api/v1/tokens/{}/revoke", path_part(&args.name)), &json!({})).await?;
+    told(args.json, &json!({ "name": args.name, "revoked": true }), &format!("revoked token {}", args.name))
+}
+
+/// Creates a token through `admin` and returns a client of the local cluster that uses it.
+pub(crate) async fn client(cluster: &LocalCluster, admin: &Client, deadline: Duration) -> Result<Client> {
+    let roles = [Role::Write, Role::Read, Role::Operate].into();
+    // Restrict the token to its own tenant, because there are other writers, such as the audit log.
+    let (name, tenants) = ("this-machine".to_owned(), ["this-machine".to_owned()].into());
+    let request = TokenRequest { name, roles, tenants, select: None, expires_in: None };
+    let url = format!("{}/api/v1/tokens", cluster.nodes.first().context("the cluster has no nodes")?.url);
+    let answer = admin.post_json(&url, &serde_json::to_value(request)?).await?;
+    ensure!(answer.status.is_success(), "{url}: {}: {}", answer.status, answer.text());
+    let report: TokenReport = serde_json::from_slice(&answer.body).context("unexpected response")?;
+    let token = report.token.context("the response contains no token")?;
+    Ok(Client::with(deadline, cluster.credentials_of(&token)?))
+}

@@ -1,0 +1,54 @@
+//! `millpond upgrade`: finalizes a rolling upgrade.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args as ClapArgs, Subcommand};
+use serde_json::json;
+
+use super::NodesArgs;
+use super::admin::{cluster, post, told};
+
+/// Finish a rolling upgrade once every node runs the new version
+#[derive(ClapArgs, Debug)]
+#[command(
+    after_help = r#"Upgrade one node at a time: stop it, start it with the new binary, and wait until `millpond status` reports that it is ready.
+Until you finish the upgrade, the cluster writes only formats that the previous version can read, so any node can be downgraded.
+
+Examples:
+  millpond node list          show which nodes still need to be upgraded
+  millpond upgrade finish     finish the upgrade; nodes can no longer be downgraded
+
+Exit codes: 0 the upgrade is finished, 1 it is not."#
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand, Debug)]
+enum Command {
+    Finish(Finish),
+}
+
+/// Enable the features of the new version. After this, nodes cannot be downgraded
+#[derive(ClapArgs, Debug)]
+#[command(after_help = r#"Example:
+  millpond upgrade finish
+
+Every node must be connected and run the new version."#)]
+struct Finish {
+    #[command(flatten)]
+    nodes: NodesArgs,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: Args) -> Result<ExitCode> {
+    let Command::Finish(args) = args.command;
+    post(&args.nodes, "/api/v1/upgrade/finish", &json!({})).await?;
+    let level = cluster(&args.nodes).await?.upgrade.newest;
+    told(args.json, &json!({ "level": level }), &format!("the upgrade is finished: the cluster version is {level}"))?;
+    Ok(ExitCode::SUCCESS)
+}

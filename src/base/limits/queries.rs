@@ -1,0 +1,116 @@
+//! Limits of queries and their results.
+
+use std::time::Duration;
+
+use super::{KIB, LINE_BYTES_MAX, MIB, STREAMS_PER_TENANT_MAX};
+
+/// The maximum number of running queries per node.
+pub const QUERIES_RUNNING_MAX: usize = 16;
+/// The maximum number of queued queries per node. Further ones get 429.
+pub const QUERIES_QUEUED_MAX: usize = 64;
+/// The timeout for a query.
+pub const QUERY_DEADLINE: Duration = Duration::from_secs(60);
+/// The memory limit of one query. It is lower if the node's total query memory is not much larger.
+pub const QUERY_BYTES_MAX: usize = 64 * MIB;
+/// How long a query waits for others to release memory before it gets 503. Queries that make progress and whose clients keep reading finish
+/// sooner.
+pub const QUERY_ROOM_WAIT: Duration = Duration::from_secs(10);
+/// The approximate chunk size of a streamed response. A response that fits in one chunk is sent with its length.
+pub const ANSWER_PIECE_BYTES: usize = 128 * KIB;
+/// How long a client may read nothing of a response before it is disconnected. Socket buffers hold a few megabytes at most, so a client
+/// that reads 100 KB/s is fast enough.
+pub const ANSWER_SLOW_AFTER: Duration = Duration::from_secs(30);
+/// Like `ANSWER_SLOW_AFTER`, but while other queries are waiting for memory.
+pub const ANSWER_SLOW_AFTER_SHORT: Duration = Duration::from_secs(5);
+/// The maximum number of series per result.
+pub const SERIES_MAX: usize = 500;
+/// The maximum number of steps in a range query.
+pub const STEPS_MAX: usize = 11_000;
+/// The maximum number of points per series: one per step including both ends, plus one if the range is aligned to multiples of the step.
+pub const POINTS_MAX: usize = STEPS_MAX + 2;
+/// The default and maximum number of records per result.
+pub const RECORDS_PER_ANSWER: (usize, usize) = (100, 5_000);
+/// The maximum number of tails per tenant on one node.
+pub const TAILS_PER_TENANT_MAX: usize = 10;
+/// The maximum number of tails on one node.
+pub const TAILS_MAX: usize = 32;
+/// The maximum number of records per tail frame.
+pub const TAIL_RECORDS_PER_FRAME: u32 = 500;
+/// The maximum number of frames queued for a tail's client. Beyond that, backpressure pauses its shard reads.
+pub const TAIL_FRAMES_WAITING_MAX: usize = 4;
+/// How long a tail waits for new records before it checks which node leads the shard.
+pub const TAIL_WAIT: Duration = Duration::from_secs(10);
+/// The delay before a tail retries a shard that no node could read.
+pub const TAIL_RETRY: Duration = Duration::from_millis(250);
+/// How long a tail's client may take to read one frame before it is disconnected.
+pub const TAIL_SLOW_AFTER: Duration = Duration::from_secs(10);
+/// The interval between a tail's pings, which detect a client that has gone away.
+pub const TAIL_PING: Duration = Duration::from_secs(15);
+/// The number of queriers per node.
+pub const QUERIERS: usize = 2;
+/// The number of shards that a query reads concurrently, which bounds the partial results in memory.
+pub const QUERY_FANOUT_MAX: usize = 8;
+/// A scan's time slice, after which it yields its worker thread to other queries. It covers a few of the slowest blocks, or all blocks of
+/// most searches, which then need one slice per shard.
+pub const SCAN_TURN: Duration = Duration::from_millis(4);
+/// The minimum time that a scan spends in one block before it may yield, because resuming reads the block again.
+pub const SCAN_PAUSE_AFTER: Duration = Duration::from_millis(4);
+/// The maximum number of concurrent shard scans for other nodes. Further ones are refused and retried.
+pub const PEER_SCANS_MAX: usize = 1_024;
+/// The maximum size of a query sent as a form body.
+pub const FORM_BYTES_MAX: usize = 64 * KIB;
+/// The maximum body size of an admin request, which contains only a few names and numbers.
+pub const ADMIN_BODY_BYTES_MAX: usize = 4 * KIB;
+/// The maximum size of a LogQL query.
+pub const QUERY_TEXT_BYTES_MAX: usize = 16 * KIB;
+/// The maximum number of operators, calls and parentheses in a query, which bounds the depth of its syntax tree.
+pub const QUERY_DEPTH_MAX: usize = 128;
+/// The number of streams whose results a scan caches. It exceeds a tenant's stream limit per shard.
+pub const SCAN_STREAMS_KNOWN: usize = 2 * STREAMS_PER_TENANT_MAX;
+/// The maximum number of regular expressions per query. Each may compile to `REGEX_BYTES_MAX`.
+pub const QUERY_REGEXES_MAX: usize = 16;
+/// The maximum number of unwrapped values that a query keeps individually, for quantiles and counters. At 32 bytes each, including ranks,
+/// they fit in `QUERY_BYTES_MAX`.
+pub const QUERY_NUMBERS_MAX: usize = 2 * MIB;
+/// The maximum number of range expressions per query. Each scans every shard.
+pub const QUERY_RANGES_MAX: usize = 4;
+/// The maximum number of records in a read by offset. `PARTIAL_BYTES` ends the result earlier if the records are large.
+pub const RECORDS_BY_OFFSET_MAX: usize = 32_768;
+/// The maximum number of labels per record in a query, including stream labels and metadata. Pipeline stages extract no more.
+pub const FIELDS_PER_RECORD_MAX: usize = 1_024;
+/// The maximum total size of the labels that pipeline stages add to one record.
+pub const FIELD_BYTES_PER_RECORD_MAX: usize = MIB;
+/// The maximum size of a pipeline stage's error details. The rest is truncated.
+pub const ERROR_DETAILS_BYTES_MAX: usize = KIB;
+/// The maximum size of a template's output for one record, and of each intermediate string: one line.
+pub const TEMPLATE_BYTES_MAX: usize = LINE_BYTES_MAX;
+/// The maximum bytes that a template may process for one record. Steps without text are charged a few bytes each. Measured at 2 to 20 ms.
+pub const TEMPLATE_WORK_MAX: usize = 8 * MIB;
+/// The maximum nesting depth of blocks, parentheses and pipes in a template, which bounds the stack.
+pub const TEMPLATE_DEPTH_MAX: usize = 32;
+/// The maximum compiled size of a regular expression.
+pub const REGEX_BYTES_MAX: usize = MIB;
+/// The maximum nesting depth of a regular expression.
+pub const REGEX_NEST_MAX: u32 = 64;
+/// The size at which a shard's partial result of a log query is closed and continued in another, because each is sent as one message.
+pub const PARTIAL_BYTES: usize = 4 * MIB;
+/// The maximum size of an encoded partial result. If it is exceeded, the query is refused.
+pub const PARTIAL_BYTES_MAX: usize = 7 * MIB;
+/// The default and maximum number of series in a volume result. These are sums, so they are cheaper than those of `SERIES_MAX`.
+pub const VOLUME_SERIES: (usize, usize) = (100, 5_000);
+/// The default and maximum number of records that a shard examines to detect fields.
+pub const FIELD_LINES: (usize, usize) = (100, 5_000);
+/// The default and maximum number of fields, or of values of one field, in a result.
+pub const FIELDS_PER_ANSWER: (usize, usize) = (1_000, 5_000);
+/// The maximum number of fields kept during field detection.
+pub const FIELDS_HELD_MAX: usize = 5_000;
+/// The maximum number of distinct values counted over all fields. Their hashes are sent as one message.
+pub const FIELD_VALUES_HELD_MAX: usize = 262_144;
+/// The maximum number of patterns kept while counting lines. Beyond that, similar patterns are merged and the rarest are dropped.
+pub const PATTERNS_HELD_MAX: usize = 1_024;
+/// The maximum number of patterns in a result, more than a person would read.
+pub const PATTERNS_PER_ANSWER: usize = 300;
+/// The maximum number of words in a pattern. The rest of the line becomes one variable.
+pub const PATTERN_WORDS_MAX: usize = 256;
+/// The maximum prefix of a line that is split into words. The rest becomes one variable.
+pub const PATTERN_LINE_BYTES_MAX: usize = 2 * KIB;

@@ -1,0 +1,17 @@
+//! Storage: the disk abstraction and the files that Millpond keeps on it. This module does not interpret Raft entries, decide when to seal,
+//! or know which replica leads.
+
+pub mod aside;
+pub mod copy;
+pub mod disk;
+pub mod error;
+pub mod lossy;
+mod redb_backend;
+pub mod registry;
+pub mod repair;
+pub mod segment;
+pub mod snapshot;
+#[cfg(test)]
+mod tests;
+pub mod transfer;
+pub mod wal;

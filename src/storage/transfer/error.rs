@@ -1,0 +1,46 @@
+//! Errors in transfer messages from another node.
+
+use millpond_base::class::Class;
+use millpond_base::versioned::VersionedError;
+use thiserror::Error;
+
+use super::wire::VERSION;
+
+#[derive(Debug, Error)]
+pub enum TransferError {
+    /// The peer uses an unsupported message version.
+    #[error(
+        "a transfer message has version {found:?}, but this node supports {VERSION}: run the same version on all nodes"
+    )]
+    Version {
+        /// `None` if the message is empty.
+        found: Option<u8>,
+    },
+    /// The message is not valid MessagePack or has the wrong fields.
+    #[error("cannot decode a transfer message: {0}")]
+    Decode(#[from] rmp_serde::decode::Error),
+    #[error("invalid snapshot manifest: {0}")]
+    Manifest(&'static str),
+    /// A block does not match its checksum.
+    #[error("a block was corrupted in transit")]
+    DamagedBlock,
+}
+
+impl TransferError {
+    /// Returns the error class. Retrying the same source does not help, but another source may.
+    #[must_use]
+    pub const fn class(&self) -> Class {
+        match self {
+            Self::Version { .. } | Self::Decode(_) | Self::Manifest(_) | Self::DamagedBlock => Class::Refuse,
+        }
+    }
+}
+
+impl From<VersionedError> for TransferError {
+    fn from(error: VersionedError) -> Self {
+        match error {
+            VersionedError::Version { found, .. } => Self::Version { found },
+            VersionedError::Undecodable(source) => Self::Decode(source),
+        }
+    }
+}

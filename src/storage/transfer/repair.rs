@@ -1,0 +1,216 @@
+//! Selects the files to fetch from a peer to replace a damaged one, and compares the segments of two replicas. This module does no I/O.
+
+use millpond_base::entry::{Position, SegmentMeta};
+use millpond_base::id::{Index, NodeId, Offset, ShardId};
+use millpond_base::limits::TRANSFER_CHUNK_BYTES;
+
+use super::wire::{ChunkRequest, File, Manifest};
+use crate::copy::Measured;
+
+/// A damaged local file that needs a replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// A segment, as the newest local snapshot describes it. Another replica may encode its records differently.
+    Segment(SegmentMeta),
+    /// The snapshot at this index. No other will do, because the Raft log continues from it.
+    Snapshot(Index),
+}
+
+/// A source's file that can serve as a replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offer {
+    Segment(SegmentMeta),
+    Snapshot(Position, Measured),
+}
+
+impl Offer {
+    /// Returns the file's identifier in requests to the source.
+    #[must_use]
+    pub const fn file(&self) -> File {
+        match self {
+            Self::Segment(meta) => File::Segment { from: meta.from, to: meta.to },
+            Self::Snapshot(..) => File::Snapshot,
+        }
+    }
+
+    /// Returns the file's final local name.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self {
+            Self::Segment(meta) => meta.name(),
+            Self::Snapshot(position, _) => File::Snapshot.name(position.index),
+        }
+    }
+
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        match self {
+            Self::Segment(meta) => meta.bytes,
+            Self::Snapshot(_, fits) => fits.bytes,
+        }
+    }
+
+    /// Returns the chunk requests that cover the file, in order.
+    pub fn questions(&self, shard: ShardId, lease: u64) -> impl Iterator<Item = ChunkRequest> + Send + use<> {
+        let (file, bytes, chunk) = (self.file(), self.bytes(), TRANSFER_CHUNK_BYTES as u64);
+        (0..bytes.div_ceil(chunk)).map(move |at| {
+            let offset = at * chunk;
+            let length = u32::try_from(chunk.min(bytes - offset)).expect("a chunk's length fits in u32");
+            ChunkRequest { shard, lease, file, offset, length }
+        })
+    }
+}
+
+/// Finds an exact replacement for `wanted` in a source's manifest.
+///
+/// # Errors
+/// Returns a description of why the source has none.
+pub fn find(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Offer, String> {
+    match wanted {
+        Wanted::Segment(own) => {
+            let theirs = manifest.segments.iter().find(|meta| (meta.from, meta.to) == (own.from, own.to));
+            match theirs {
+                Some(theirs) if theirs.digest == own.digest => Ok(Offer::Segment(*theirs)),
+                Some(_) => Err(format!("{} on node {source} has different records", own.name())),
+                None => Err(format!("node {source} has no {}", own.name())),
+            }
+        }
+        Wanted::Snapshot(index) if manifest.position.index == *index => {
+            Ok(Offer::Snapshot(manifest.position, manifest.file()))
+        }
+        Wanted::Snapshot(index) => {
+            let found = manifest.position.index;
+            Err(format!(
+                "the newest snapshot of node {source} is through index {found}, but the one through {index} is needed"
+            ))
+        }
+    }
+}
+
+/// Selects the files to fetch from a source to replace a damaged file. If the two replicas compacted differently, this may be several
+/// segments or one larger one. The whole range between two segment boundaries that both replicas share is then replaced.
+///
+/// # Errors
+/// Returns a description of why the source has no replacement.
+pub fn replacements(source: NodeId, manifest: &Manifest, wanted: &Wanted) -> Result<Vec<Offer>, String> {
+    let exact = find(source, manifest, wanted);
+    let (Wanted::Segment(own), Err(why)) = (wanted, &exact) else { return exact.map(|offer| vec![offer]) };
+    let theirs = || manifest.segments.iter().filter(|meta| meta.from <= own.to && own.from <= meta.to);
+    let all = SegmentMeta::joined(theirs());
+    let holds_more = all.is_some_and(|all| {
+        all.from <= own.from && own.to <= all.to && (all.offsets() != own.offsets() || all.digest == own.digest)
+    });
+    if holds_more { Ok(theirs().copied().map(Offer::Segment).collect()) } else { Err(why.clone()) }
+}
+
+/// Returns the offset ranges of segments that both replicas have but whose records differ. In that case one replica has diverged from what
+/// the group committed.
+#[must_use]
+pub fn diverging(own: &[SegmentMeta], theirs: &[SegmentMeta]) -> Vec<(Offset, Offset)> {
+    let mut theirs = theirs.iter().peekable();
+    let mut found = Vec::new();
+    for own in own {
+        while theirs.next_if(|their| (their.from, their.to) < (own.from, own.to)).is_some() {}
+        let same = theirs.peek().filter(|their| (their.from, their.to) == (own.from, own.to));
+        if same.is_some_and(|their| their.digest != own.digest) {
+            found.push((own.from, own.to));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use millpond_base::id::Term;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn meta(from: u64, to: u64, digest: u128) -> SegmentMeta {
+        SegmentMeta {
+            from: Offset(from),
+            to: Offset(to),
+            bytes: 7,
+            hash: 9,
+            digest,
+            min_timestamp: 0,
+            max_timestamp: 1,
+            raw_bytes: 1,
+        }
+    }
+
+    fn manifest(segments: Vec<SegmentMeta>) -> Manifest {
+        Manifest { lease: 1, position: Position { index: Index(40), term: Term(2) }, bytes: 5, hash: 6, segments }
+    }
+
+    #[test]
+    fn a_replacement_needs_the_same_records_but_not_the_same_bytes() {
+        let own = meta(10, 19, 3);
+        let theirs = SegmentMeta { bytes: 900, hash: 1, ..own };
+        let has = manifest(vec![meta(0, 9, 1), theirs]);
+        assert_eq!(find(PEER, &has, &Wanted::Segment(own)), Ok(Offer::Segment(theirs)));
+        let other = find(PEER, &has, &Wanted::Segment(meta(10, 19, 4))).unwrap_err();
+        assert!(other.contains("different records"), "{other}");
+        let none = find(PEER, &has, &Wanted::Segment(meta(10, 18, 3))).unwrap_err();
+        assert!(none.contains("has no"), "{none}");
+    }
+
+    #[test]
+    fn different_compaction_replaces_the_range_between_common_boundaries() {
+        let has = manifest(vec![meta(0, 9, 1), meta(10, 39, 6), meta(40, 49, 4), meta(50, 59, 5)]);
+        let of = |from, to, digest| {
+            let offers = replacements(PEER, &has, &Wanted::Segment(meta(from, to, digest)))?;
+            Ok::<_, String>(offers.iter().map(Offer::name).collect::<Vec<_>>())
+        };
+        let names = |at: &[usize]| Ok(at.iter().map(|at| has.segments[*at].name()).collect());
+        assert_eq!(of(0, 9, 1), names(&[0]));
+        assert_eq!(of(20, 29, 2), names(&[1]), "only the source has compacted");
+        assert_eq!(of(40, 59, 9), names(&[2, 3]), "only this node has compacted");
+        assert_eq!(of(30, 49, 9), names(&[1, 2]));
+        assert!(of(40, 59, 8).unwrap_err().contains("has no"), "the records differ");
+        assert!(of(0, 9, 2).unwrap_err().contains("different records"));
+        assert!(of(50, 69, 5).unwrap_err().contains("has no"), "the source covers only part of the range");
+    }
+
+    #[test]
+    fn only_a_snapshot_at_the_same_index_is_a_replacement() {
+        let has = manifest(Vec::new());
+        let offer = find(PEER, &has, &Wanted::Snapshot(Index(40))).unwrap();
+        assert_eq!(offer, Offer::Snapshot(has.position, Measured { bytes: 5, hash: 6 }));
+        assert!(find(PEER, &has, &Wanted::Snapshot(Index(39))).unwrap_err().contains("through index 40"));
+    }
+
+    proptest! {
+        #[test]
+        fn chunk_requests_cover_the_file_once_and_in_order(bytes in 1..3_000_000_u64) {
+            let offer = Offer::Segment(SegmentMeta { bytes, ..meta(0, 9, 1) });
+            let mut end = 0;
+            for question in offer.questions(ShardId(3), 8) {
+                prop_assert_eq!(question.offset, end);
+                prop_assert_eq!(ChunkRequest::decode(&question.encode()).unwrap(), Some(question));
+                end += u64::from(question.length);
+            }
+            prop_assert_eq!(end, bytes);
+        }
+
+        #[test]
+        fn every_segment_with_equal_offsets_and_different_records_is_found(
+            own in prop::collection::btree_map(0..30_u64, (0..2_u64, 0..2_u128), 0..20),
+            theirs in prop::collection::btree_map(0..30_u64, (0..2_u64, 0..2_u128), 0..20),
+        ) {
+            let metas = |of: &BTreeMap<u64, (u64, u128)>| -> Vec<SegmentMeta> {
+                of.iter().map(|(at, (longer, digest))| meta(at * 10, at * 10 + 5 + longer, *digest)).collect()
+            };
+            let (own, theirs) = (metas(&own), metas(&theirs));
+            let differs = |a: &&SegmentMeta| {
+                theirs.iter().any(|b| (a.from, a.to) == (b.from, b.to) && a.digest != b.digest)
+            };
+            let expected: Vec<_> = own.iter().filter(differs).map(|meta| (meta.from, meta.to)).collect();
+            prop_assert_eq!(diverging(&own, &theirs), expected);
+        }
+    }
+}

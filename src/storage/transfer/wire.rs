@@ -1,0 +1,384 @@
+//! The wire format of snapshot and segment transfers between nodes.
+//!
+//! Every message except a chunk response is one version byte, currently 1, followed by one MessagePack value. Structs are encoded as
+//! arrays, and `hash` and `digest` as 16 big-endian bytes of binary.
+//!
+//! ```text
+//! manifest request   [shard u32, keep bool]
+//! manifest response  [lease u64, [index u64, term u64], bytes u64, hash, segments]: bytes and hash of the snapshot file
+//!                    segments: an array of [from, to, bytes, hash, digest, earliest, latest, raw bytes]
+//! chunk request      [shard u32, lease u64, file, offset u64, length u32]
+//!                    file: the string "Snapshot", or {"Segment": [from, to]}
+//! chunk response     the raw bytes of the file, without framing
+//! block request      [shard u32, [from, to], block u32]
+//! block response     [blocks u32, file bytes u64, xxh3-64 of the block, block]: the first two describe the whole segment
+//! refusal            the detail of an application fault: "NoSnapshot", "Gone", "Busy", or {"Failed": text}
+//! ```
+
+use bytes::Bytes;
+use millpond_base::entry::{Position, SegmentMeta, segment_name};
+use millpond_base::id::{Index, Offset, ShardId};
+use millpond_base::limits::{FAULT_BYTES_MAX, TRANSFER_CHUNK_BYTES, TRANSFER_SEGMENTS_MAX};
+use millpond_base::versioned;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::error::TransferError;
+use crate::copy::Measured;
+use crate::snapshot;
+
+/// The version of these messages.
+pub const VERSION: u8 = 1;
+
+/// Requests the manifest of a source's newest snapshot of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestRequest {
+    pub shard: ShardId,
+    /// Whether to lease the files to the requester. `false` if it only compares manifests.
+    pub keep: bool,
+}
+
+/// A source's description of its newest snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The lease on the files, which expires after `TRANSFER_LEASE` without use. 0 if there is no lease.
+    pub lease: u64,
+    /// The last Raft entry in the snapshot.
+    pub position: Position,
+    /// The length of the snapshot file.
+    pub bytes: u64,
+    /// The xxh3-128 of the snapshot file.
+    pub hash: u128,
+    /// The referenced segments, in offset order.
+    pub segments: Vec<SegmentMeta>,
+}
+
+/// Identifies one of a manifest's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum File {
+    Snapshot,
+    Segment {
+        /// The offset of the first record.
+        from: Offset,
+        /// The offset of the last record.
+        to: Offset,
+    },
+}
+
+impl File {
+    /// Returns the file's name in its group's directory. `index` is the snapshot's index.
+    #[must_use]
+    pub fn name(self, index: Index) -> String {
+        match self {
+            Self::Snapshot => snapshot::name(index),
+            Self::Segment { from, to } => segment_name(from, to),
+        }
+    }
+}
+
+/// Requests a chunk of a file from a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkRequest {
+    pub shard: ShardId,
+    /// The lease from the manifest that lists the file.
+    pub lease: u64,
+    pub file: File,
+    pub offset: u64,
+    /// At most `TRANSFER_CHUNK_BYTES`. The chunk must not extend past the end of the file.
+    pub length: u32,
+}
+
+/// Requests a block of a segment that the leader is sealing or compacting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockRequest {
+    pub shard: ShardId,
+    /// The segment's first and last offset.
+    pub offsets: (Offset, Offset),
+    /// The block's index, starting at 0.
+    pub block: usize,
+}
+
+/// The response to a [`BlockRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Block {
+    /// The number of blocks in the segment.
+    pub blocks: usize,
+    /// The length of the segment file.
+    pub file_bytes: u64,
+    pub bytes: Bytes,
+}
+
+/// The reason that a source refused a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The source has no intact snapshot of the group.
+    NoSnapshot,
+    /// The source no longer has the lease or the file. The requester needs a new manifest.
+    Gone,
+    /// The source has granted too many leases, or is still writing the segment.
+    Busy,
+    /// Any other failure, with a description.
+    Failed(String),
+}
+
+fn encode(message: &impl Serialize) -> Bytes {
+    versioned::encode(VERSION, message).into()
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TransferError> {
+    Ok(versioned::decode(VERSION, bytes)?)
+}
+
+impl ManifestRequest {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        decode(bytes)
+    }
+}
+
+impl Manifest {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Decodes and validates a manifest.
+    ///
+    /// # Errors
+    /// Fails if it cannot be decoded or is inconsistent.
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        let manifest: Self = decode(bytes)?;
+        let wrong = |why| Err(TransferError::Manifest(why));
+        if manifest.segments.len() > TRANSFER_SEGMENTS_MAX {
+            return wrong("it lists too many segments");
+        }
+        if manifest.bytes == 0 || manifest.segments.iter().any(|meta| meta.bytes == 0) {
+            return wrong("it lists an empty file");
+        }
+        let apart = manifest.segments.windows(2).all(|pair| pair[0].to < pair[1].from);
+        if !apart || manifest.segments.iter().any(|meta| meta.from > meta.to) {
+            return wrong("its segments are not in order");
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the expected length and hash of the snapshot file.
+    #[must_use]
+    pub const fn file(&self) -> Measured {
+        Measured { bytes: self.bytes, hash: self.hash }
+    }
+}
+
+impl ChunkRequest {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Decodes a request. Returns `Ok(None)` if its length exceeds the maximum chunk size.
+    pub fn decode(bytes: &[u8]) -> Result<Option<Self>, TransferError> {
+        let request: Self = decode(bytes)?;
+        Ok(Some(request).filter(|request| request.length as usize <= TRANSFER_CHUNK_BYTES))
+    }
+}
+
+impl BlockRequest {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        decode(bytes)
+    }
+}
+
+impl Block {
+    /// Encodes the block with a checksum. This also protects the block's indexes, which decoding its records would not check.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        encode(&(self.blocks, self.file_bytes, xxh3_64(&self.bytes), serde_bytes::Bytes::new(&self.bytes)))
+    }
+
+    /// Decodes a block and verifies its checksum.
+    pub fn decode(bytes: &[u8]) -> Result<Self, TransferError> {
+        let (blocks, file_bytes, sum, bytes): (_, _, u64, serde_bytes::ByteBuf) = decode(bytes)?;
+        if xxh3_64(&bytes) != sum {
+            return Err(TransferError::DamagedBlock);
+        }
+        Ok(Self { blocks, file_bytes, bytes: bytes.into_vec().into() })
+    }
+}
+
+impl Refusal {
+    /// Encodes the refusal, truncating a long description so that it fits in a fault.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        match self {
+            Self::Failed(why) if why.len() > FAULT_BYTES_MAX / 2 => {
+                encode(&Self::Failed(why.chars().take(FAULT_BYTES_MAX / 8).collect()))
+            }
+            Self::NoSnapshot | Self::Gone | Self::Busy | Self::Failed(_) => encode(self),
+        }
+    }
+
+    /// Decodes a peer's refusal. An undecodable one becomes `Failed`.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Self {
+        decode(bytes).unwrap_or_else(|error| Self::Failed(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use millpond_base::id::Term;
+
+    fn manifest() -> impl Strategy<Value = Manifest> {
+        let lengths = prop::collection::vec((1..1_000_u64, any::<[u64; 4]>(), any::<u128>()), 0..20);
+        (any::<[u64; 3]>(), 1..u64::MAX, any::<u128>(), lengths).prop_map(
+            |([lease, index, term], bytes, hash, lengths)| {
+                let mut from = 0;
+                let meta = |(length, n, hash): (u64, [u64; 4], u128)| {
+                    let meta = SegmentMeta {
+                        from: Offset(from),
+                        to: Offset(from + length - 1),
+                        bytes: n[0].max(1),
+                        hash,
+                        digest: !hash,
+                        min_timestamp: n[1].cast_signed(),
+                        max_timestamp: n[2].cast_signed(),
+                        raw_bytes: n[3],
+                    };
+                    from += length;
+                    meta
+                };
+                let segments = lengths.into_iter().map(meta).collect();
+                Manifest { lease, position: Position { index: Index(index), term: Term(term) }, bytes, hash, segments }
+            },
+        )
+    }
+
+    fn file() -> impl Strategy<Value = File> {
+        let segment = any::<[u64; 2]>().prop_map(|[from, to]| File::Segment { from: Offset(from), to: Offset(to) });
+        prop_oneof![Just(File::Snapshot), segment]
+    }
+
+    #[test]
+    fn no_bit_flip_decodes_to_a_different_block() {
+        let block = Block { blocks: 2, file_bytes: 900, bytes: Bytes::from_static(b"a sealed block") };
+        assert_eq!(Block::decode(&block.encode()).unwrap(), block);
+        for bit in 0..8 * block.encode().len() {
+            let mut rotten = block.encode().to_vec();
+            rotten[bit / 8] ^= 1 << (bit % 8);
+            assert!(!Block::decode(&rotten).is_ok_and(|read| read.bytes != block.bytes), "bit {bit}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(128))]
+
+        #[test]
+        fn a_manifest_round_trips(manifest in manifest()) {
+            prop_assert_eq!(Manifest::decode(&manifest.encode()).unwrap(), manifest);
+        }
+
+        #[test]
+        fn requests_round_trip(shard: u32, keep: bool, lease: u64, file in file(), offset: u64,
+                                length in 0..=TRANSFER_CHUNK_BYTES as u32) {
+            let request = ChunkRequest { shard: ShardId(shard), lease, file, offset, length };
+            prop_assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), Some(request));
+            let request = ManifestRequest { shard: ShardId(shard), keep };
+            prop_assert_eq!(ManifestRequest::decode(&request.encode()).unwrap(), request);
+        }
+
+        #[test]
+        fn a_refusal_round_trips_or_is_truncated_to_fit_a_fault(why in "[a-zü]{0,3000}", times in 1..20_usize) {
+            for refusal in [Refusal::NoSnapshot, Refusal::Gone, Refusal::Busy, Refusal::Failed(why.clone())] {
+                prop_assert_eq!(Refusal::decode(&refusal.encode()), refusal);
+            }
+            let long = Refusal::Failed(why.repeat(times)).encode();
+            prop_assert!(long.len() <= FAULT_BYTES_MAX);
+            let Refusal::Failed(read) = Refusal::decode(&long) else { panic!("expected Refusal::Failed") };
+            prop_assert!(why.repeat(times).starts_with(&read));
+        }
+
+        #[test]
+        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), version: bool) {
+            let bytes = if version { [&[VERSION], bytes.as_slice()].concat() } else { bytes };
+            let _ = (ManifestRequest::decode(&bytes), Manifest::decode(&bytes), ChunkRequest::decode(&bytes));
+            let _ = Refusal::decode(&bytes);
+        }
+
+        #[test]
+        fn a_truncated_or_corrupt_manifest_never_panics(manifest in manifest(), at: usize, flip in 1_u8.., cut: bool) {
+            let mut bytes = manifest.encode().to_vec();
+            let at = at % bytes.len();
+            if cut { bytes.truncate(at) } else { bytes[at] ^= flip }
+            let _ = Manifest::decode(&bytes);
+        }
+    }
+
+    #[test]
+    fn the_encoding_matches_the_documented_format() {
+        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: File::Snapshot, offset: 4, length: 5 };
+        assert_eq!(request.encode(), &b"\x01\x95\x03\x09\xa8Snapshot\x04\x05"[..]);
+        let segment = File::Segment { from: Offset(1), to: Offset(2) };
+        let request = ChunkRequest { file: segment, ..request };
+        assert_eq!(request.encode(), &b"\x01\x95\x03\x09\x81\xa7Segment\x92\x01\x02\x04\x05"[..]);
+        let position = Position { index: Index(7), term: Term(1) };
+        let manifest = Manifest { lease: 2, position, bytes: 6, hash: 5, segments: Vec::new() };
+        let hash = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 5];
+        assert_eq!(manifest.encode(), [&b"\x01\x95\x02\x92\x07\x01\x06\xc4\x10"[..], &hash, b"\x90"].concat());
+    }
+
+    #[test]
+    fn a_wrong_version_an_oversized_chunk_and_an_invalid_manifest_are_rejected() {
+        let error = ManifestRequest::decode(&[2, 0]).unwrap_err();
+        assert!(matches!(error, TransferError::Version { found: Some(2) }), "{error}");
+        let length = u32::try_from(TRANSFER_CHUNK_BYTES).unwrap() + 1;
+        let request = ChunkRequest { shard: ShardId(3), lease: 9, file: File::Snapshot, offset: 4, length };
+        assert_eq!(ChunkRequest::decode(&request.encode()).unwrap(), None);
+        let meta = |from: u64, to: u64, bytes: u64| SegmentMeta {
+            from: Offset(from),
+            to: Offset(to),
+            bytes,
+            hash: 1,
+            digest: 1,
+            min_timestamp: 0,
+            max_timestamp: 0,
+            raw_bytes: 0,
+        };
+        let disorders = [vec![meta(0, 5, 1), meta(5, 6, 1)], vec![meta(3, 2, 1)], vec![meta(0, 1, 0)]];
+        for segments in disorders {
+            let manifest = Manifest { lease: 1, position: Position::default(), bytes: 1, hash: 1, segments };
+            assert!(matches!(Manifest::decode(&manifest.encode()), Err(TransferError::Manifest(_))));
+        }
+    }
+
+    #[test]
+    fn the_largest_manifest_fits_in_a_message() {
+        let meta = |at: u64| SegmentMeta {
+            from: Offset(u64::MAX - 1_000_000 + at),
+            to: Offset(u64::MAX - 1_000_000 + at),
+            bytes: u64::MAX,
+            hash: u128::MAX,
+            digest: u128::MAX,
+            min_timestamp: i64::MIN,
+            max_timestamp: i64::MIN,
+            raw_bytes: u64::MAX,
+        };
+        let segments = (0..TRANSFER_SEGMENTS_MAX as u64).map(meta).collect();
+        let manifest = Manifest { lease: u64::MAX, position: Position::default(), bytes: 1, hash: 1, segments };
+        let bytes = manifest.encode();
+        assert!(bytes.len() < millpond_base::limits::MESSAGE_BYTES_MAX, "{}", bytes.len());
+        assert_eq!(Manifest::decode(&bytes).unwrap(), manifest);
+    }
+}
