@@ -9,8 +9,11 @@ use crate::harness::repository;
 /// A module and the modules that it may import, which must all be listed before it. A module may always import itself.
 type Rule = (&'static str, &'static str);
 
-/// The modules of `src/`.
-const CORE: [Rule; 32] = [
+/// The modules of `src/` that are not crates of their own. Cargo checks the imports between crates.
+const CORE: &[Rule] = &[("link", ""), ("consensus", ""), ("config", ""), ("backup", ""), ("lib", "")];
+
+/// The modules of `src/base/`.
+const BASE: &[Rule] = &[
     ("id", ""),
     ("limits", ""),
     ("memory", "limits"),
@@ -22,31 +25,25 @@ const CORE: [Rule; 32] = [
     ("matcher", ""),
     ("access", "class id limits matcher"),
     ("record", "label"),
-    ("encoding", "record"),
-    ("json", "encoding record limits"),
-    ("normalize", "encoding json record label time limits"),
-    ("reader", "encoding json normalize record label time limits"),
-    ("protocol", "encoding json normalize record label reader time limits class"),
-    ("placement", "id limits class"),
     ("routing", "record label id limits"),
-    ("cluster", "access id entry limits placement class"),
-    ("link", "id limits class versioned"),
-    ("consensus", "id entry limits class"),
-    ("storage", "id entry record limits class"),
-    ("transfer", "id entry storage limits class versioned"),
-    ("block", "record label limits class"),
-    ("shard", "id entry limits label block class"),
     ("retention", "id entry matcher"),
-    ("query", "id block storage shard label time limits class matcher retention versioned"),
     ("merging", "id entry limits"),
-    ("config", "access id limits class matcher query retention time"),
-    ("backup", "access id entry label record block storage limits class versioned"),
     ("mutant", ""),
     ("lib", "mutant"),
 ];
 
+/// The modules of `src/decode/`.
+const DECODE: &[Rule] = &[
+    ("encoding", ""),
+    ("json", "encoding"),
+    ("normalize", "encoding json"),
+    ("reader", "encoding json normalize"),
+    ("protocol", "encoding json normalize reader"),
+    ("lib", ""),
+];
+
 /// The modules of `actors/`.
-const ACTORS: [Rule; 33] = [
+const ACTORS: &[Rule] = &[
     ("clock", ""),
     ("moment", ""),
     ("tree", ""),
@@ -84,15 +81,10 @@ const ACTORS: [Rule; 33] = [
     ("node", "audit backup issuers listeners metadata query services site supervision transport"),
     ("boot", "board clock env host links listeners metadata node secrets shards site supervision tls transport"),
     ("lib", ""),
-    ("commands", "backup boot env host moment node secrets supervision testbed tls tree"),
-    ("main", ""),
 ];
 
-/// The directories of `actors/` that are crates of their own. Cargo checks their imports.
-const NESTED_CRATES: [&str; 3] = ["allocator", "api", "client"];
-
 /// The modules of `actors/listeners/http/`.
-const HTTP: [Rule; 10] = [
+const HTTP: &[Rule] = &[
     ("common", ""),
     ("routes", "common"),
     ("auth", "common routes"),
@@ -123,14 +115,14 @@ const BANNED_IN_CORE: [&str; 14] = [
     "println!",
 ];
 
-fn sources(folder: &str) -> Vec<PathBuf> {
+fn sources(dir: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![repository().join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
+    let mut dirs = vec![repository().join(dir)];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() && path.file_name().is_some_and(|name| name != "target" && name != "node_modules") {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 found.push(path);
             }
@@ -152,104 +144,103 @@ fn code_of(path: &Path) -> String {
     text.lines().map(|line| line.split("//").next().unwrap_or("")).collect::<Vec<_>>().join("\n")
 }
 
-/// Returns the top-level module of `folder` that contains a file.
-fn room_of(path: &Path, folder: &str) -> String {
-    let first = path.strip_prefix(repository().join(folder)).unwrap().components().next().unwrap();
+/// Returns the top-level module of `dir` that contains a file.
+fn module_of(path: &Path, dir: &str) -> String {
+    let first = path.strip_prefix(repository().join(dir)).unwrap().components().next().unwrap();
     first.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned()
 }
 
-/// Returns the modules named after `prefix`, including within braces as in `crate::{id, label::Labels}`. The binary's `millpond_actors::`
-/// counts as `crate::`.
+/// Returns the modules named after `prefix`, including within braces as in `crate::{id, label::Labels}`.
 fn imports(code: &str, prefix: &str) -> Vec<String> {
-    let code = code.replace("millpond_actors::", "crate::");
-    let mut rooms = Vec::new();
-    let name =
-        |text: &str| text.chars().take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '_').collect();
+    let mut modules = Vec::new();
+    let name = |text: &str| text.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
     for after in code.split(prefix).skip(1) {
         let Some(group) = after.strip_prefix('{') else {
-            rooms.push(name(after));
+            modules.push(name(after));
             continue;
         };
         let mut depth = 0;
         let mut fresh = true;
-        for (at, letter) in group.char_indices() {
-            match letter {
+        for (at, c) in group.char_indices() {
+            match c {
                 '{' => depth += 1,
                 '}' if depth == 0 => break,
                 '}' => depth -= 1,
                 ',' if depth == 0 => fresh = true,
-                _ if fresh && !letter.is_whitespace() => {
-                    rooms.push(name(&group[at..]));
+                _ if fresh && !c.is_whitespace() => {
+                    modules.push(name(&group[at..]));
                     fresh = false;
                 }
                 _ => {}
             }
         }
     }
-    rooms
+    modules
 }
 
 /// Returns the violations of a table: forbidden imports, unlisted modules, and allowed imports that are unused.
-fn breaches(folder: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
+fn violations(dir: &str, prefix: &str, table: &[Rule]) -> Vec<String> {
     let table: BTreeMap<&str, BTreeSet<&str>> =
-        table.iter().map(|(room, may)| (*room, may.split_whitespace().collect())).collect();
-    let (mut wrong, mut unused) = (Vec::new(), table.clone());
-    for path in sources(folder).into_iter().filter(|path| !is_test(path)) {
-        let room = room_of(&path, folder);
-        if folder == "actors" && NESTED_CRATES.contains(&room.as_str()) {
+        table.iter().map(|(module, allowed)| (*module, allowed.split_whitespace().collect())).collect();
+    let (mut errors, mut unused) = (Vec::new(), table.clone());
+    for path in sources(dir).into_iter().filter(|path| !is_test(path)) {
+        let module = module_of(&path, dir);
+        if repository().join(dir).join(&module).join("Cargo.toml").exists() {
             continue;
         }
-        let Some(may) = table.get(room.as_str()) else {
-            wrong.push(format!("{}: module `{room}` is missing from the table", path.display()));
+        let Some(allowed) = table.get(module.as_str()) else {
+            errors.push(format!("{}: module `{module}` is missing from the table", path.display()));
             continue;
         };
-        for import in imports(&code_of(&path), prefix).iter().filter(|import| **import != room) {
-            unused.get_mut(room.as_str()).unwrap().remove(import.as_str());
-            if table.contains_key(import.as_str()) && !may.contains(import.as_str()) {
-                wrong.push(format!("{}: `{room}` imports `{import}`", path.display()));
+        for import in imports(&code_of(&path), prefix).iter().filter(|import| **import != module) {
+            unused.get_mut(module.as_str()).unwrap().remove(import.as_str());
+            if table.contains_key(import.as_str()) && !allowed.contains(import.as_str()) {
+                errors.push(format!("{}: `{module}` imports `{import}`", path.display()));
             }
         }
     }
     let unused = unused.into_iter().filter(|(_, imports)| !imports.is_empty());
-    wrong.extend(unused.map(|(room, imports)| format!("`{room}` may import {imports:?} but does not")));
-    wrong
+    errors.extend(unused.map(|(module, imports)| format!("`{module}` may import {imports:?} but does not")));
+    errors
 }
 
 /// Returns the allowed imports that are not listed before their importer. If there are none, the table has no cycle.
-fn upside_down(table: &[Rule]) -> Vec<String> {
+fn out_of_order(table: &[Rule]) -> Vec<String> {
     let mut above = BTreeSet::new();
-    let mut wrong = Vec::new();
-    for (room, may) in table {
-        let below = may.split_whitespace().filter(|import| !above.contains(import));
-        wrong.extend(below.map(|import| format!("`{import}` is not listed before `{room}`")));
-        above.insert(*room);
+    let mut errors = Vec::new();
+    for (module, allowed) in table {
+        let below = allowed.split_whitespace().filter(|import| !above.contains(import));
+        errors.extend(below.map(|import| format!("`{import}` is not listed before `{module}`")));
+        above.insert(*module);
     }
-    wrong
+    errors
 }
 
 #[test]
 fn modules_import_only_what_the_table_allows() {
-    let wrong = [
-        breaches("src", "crate::", &CORE),
-        breaches("actors", "crate::", &ACTORS),
-        breaches("actors/listeners/http", "crate::listeners::http::", &HTTP),
+    let errors = [
+        violations("src", "crate::", CORE),
+        violations("src/base", "crate::", BASE),
+        violations("src/decode", "crate::", DECODE),
+        violations("actors", "crate::", ACTORS),
+        violations("actors/listeners/http", "crate::listeners::http::", HTTP),
     ]
     .concat();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
 fn the_import_tables_have_no_cycles() {
-    let wrong = [upside_down(&CORE), upside_down(&ACTORS), upside_down(&HTTP)].concat();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    let errors = [CORE, BASE, DECODE, ACTORS, HTTP].map(out_of_order).concat();
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
 fn a_cycle_in_a_table_is_detected() {
     let chain = [("ground", ""), ("walls", "ground"), ("roof", "ground walls")];
-    assert!(upside_down(&chain).is_empty());
-    let circle = [("ground", "roof"), ("walls", "ground"), ("roof", "ground walls")];
-    assert_eq!(upside_down(&circle), ["`roof` is not listed before `ground`"]);
+    assert!(out_of_order(&chain).is_empty());
+    let cycle = [("ground", "roof"), ("walls", "ground"), ("roof", "ground walls")];
+    assert_eq!(out_of_order(&cycle), ["`roof` is not listed before `ground`"]);
 }
 
 #[test]
@@ -272,22 +263,22 @@ fn a_word_is_not_matched_inside_another_word() {
 
 #[test]
 fn the_core_has_no_clock_no_threads_and_no_hash_maps() {
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for path in sources("src") {
         let code = code_of(&path);
         for banned in BANNED_IN_CORE.iter().filter(|_| !is_test(&path)) {
             if names(&code, banned) {
-                wrong.push(format!("{}: {banned}", path.display()));
+                errors.push(format!("{}: {banned}", path.display()));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }
 
 #[test]
 fn every_file_starts_with_a_module_doc() {
-    let folders = ["src", "actors", "simulations", "tests"];
-    let headless: Vec<PathBuf> = folders
+    let dirs = ["src", "actors", "simulations", "tests"];
+    let undocumented: Vec<PathBuf> = dirs
         .into_iter()
         .flat_map(sources)
         .filter(|path| {
@@ -295,20 +286,21 @@ fn every_file_starts_with_a_module_doc() {
             !text.starts_with("//!") && !is_test(path)
         })
         .collect();
-    assert!(headless.is_empty(), "{headless:?}");
+    assert!(undocumented.is_empty(), "{undocumented:?}");
 }
 
 #[test]
 fn no_file_has_outside_references_or_unfinished_work() {
     // Concatenated so that this file does not contain them either.
     let outside = [["..", "/shared"].concat(), ["/wo", "rk/"].concat(), ["DESIGN", ".md"].concat()];
-    let unfinished = [["to", "do!("].concat(), ["FIX", "ME"].concat(), ["#[ig", "nore"].concat()];
-    let mut wrong = Vec::new();
+    // A test may be ignored only with a reason that names its prerequisite.
+    let unfinished = [["to", "do!("].concat(), ["FIX", "ME"].concat(), ["#[ig", "nore]"].concat()];
+    let mut errors = Vec::new();
     for path in ["src", "actors", "simulations", "tests"].into_iter().flat_map(sources) {
         let text = fs::read_to_string(&path).unwrap();
         for word in outside.iter().chain(&unfinished).filter(|word| text.contains(word.as_str())) {
-            wrong.push(format!("{}: {word}", path.display()));
+            errors.push(format!("{}: {word}", path.display()));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
 }

@@ -7,6 +7,7 @@
 
 mod harness;
 mod import_table;
+mod references;
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,7 @@ use millpond::cluster::Build;
 use millpond::config::Config;
 use millpond_actors::boot::boot;
 use millpond_actors::listeners::http::routes::{RequiredAccess, Routes};
+use millpond_actors::node::Running;
 
 const PROMISED: &str = include_str!("promises.txt");
 const SETTINGS: &str = include_str!("../docs/CONFIG.md");
@@ -131,15 +133,19 @@ async fn all_promised_routes_and_metrics_exist() {
     }
 }
 
-/// Boots a single node in this process and returns its route table.
-async fn route_table() -> Routes {
+/// Boots a single node in this process, and returns what `inspect` reads from it.
+async fn with_node<T>(inspect: impl FnOnce(&Running) -> T) -> T {
     let (dir, mut config) = (tempfile::tempdir().unwrap(), Config::single());
     config.node.data = dir.path().to_str().unwrap().to_owned();
     (config.node.http, config.node.peer) = ("127.0.0.1:0".parse().unwrap(), None);
     let node = boot(config, Build::default()).await.unwrap();
-    let routes = node.http().routes().clone();
-    node.stop("the test has the route table").await;
-    routes
+    let result = inspect(&node);
+    node.stop("the test is done").await;
+    result
+}
+
+async fn route_table() -> Routes {
+    with_node(|node| node.http().routes().clone()).await
 }
 
 #[tokio::test]

@@ -1,0 +1,71 @@
+//! Checks the API and metrics references in `docs/` against the route table and the metrics registry of a node.
+
+use std::collections::BTreeSet;
+
+use hyper::Method;
+use millpond_actors::listeners::http::routes::RequiredAccess;
+use serde_json::Value;
+
+use crate::{route_table, with_node};
+
+const OPENAPI: &str = include_str!("../docs/openapi.json");
+const API_PAGE: &str = include_str!("../docs/API.md");
+const METRICS_PAGE: &str = include_str!("../docs/METRICS.md");
+
+fn assert_documented(file: &str, documented: &BTreeSet<String>, actual: &BTreeSet<String>) {
+    let missing: Vec<_> = actual.difference(documented).collect();
+    let stale: Vec<_> = documented.difference(actual).collect();
+    assert!(missing.is_empty() && stale.is_empty(), "add to {file}: {missing:#?}\nremove from {file}: {stale:#?}");
+}
+
+/// Returns the value of `x-access` in the OpenAPI file.
+fn access_name(access: RequiredAccess) -> String {
+    match access {
+        RequiredAccess::Role(role) => format!("{role:?}"),
+        RequiredAccess::Public | RequiredAccess::Metrics | RequiredAccess::Authenticated | RequiredAccess::AnyAdmin => {
+            format!("{access:?}")
+        }
+    }
+    .to_lowercase()
+}
+
+#[tokio::test]
+async fn the_openapi_file_lists_exactly_the_routes_with_their_required_access() {
+    let spec: Value = serde_json::from_str(OPENAPI).unwrap();
+    let mut documented = BTreeSet::new();
+    for (path, item) in spec["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap().iter().filter(|(key, _)| *key != "parameters") {
+            documented.insert(format!("{} {path} {}", method.to_uppercase(), operation["x-access"].as_str().unwrap()));
+        }
+    }
+    let routes = route_table().await;
+    // OpenAPI has one form of path parameter.
+    let actual = routes.entries().map(|(method, path, access)| {
+        format!("{method} {} {}", path.replace("{+", "{").replace("{*", "{"), access_name(access))
+    });
+    assert_documented("docs/openapi.json", &documented, &actual.collect());
+}
+
+#[tokio::test]
+async fn the_api_page_names_every_route_under_api_v1() {
+    let routes = route_table().await;
+    let own = routes.entries().filter(|(method, path, _)| path.starts_with("/api/v1/") && **method != Method::HEAD);
+    let names = own.map(|(method, path, _)| format!("`{method} {}`", path.replace("{+", "{")));
+    let missing: Vec<String> = names.filter(|name| !API_PAGE.contains(name)).collect();
+    assert!(missing.is_empty(), "add to docs/API.md: {missing:#?}");
+}
+
+#[tokio::test]
+async fn the_metrics_page_lists_exactly_the_registered_metrics_with_their_types() {
+    let rows = METRICS_PAGE.lines().filter_map(|line| line.strip_prefix("| `"));
+    let documented = rows.filter_map(|row| {
+        let (name, rest) = row.split_once("` | ")?;
+        Some(format!("{name} {}", rest.split_once(' ')?.0))
+    });
+    let families = with_node(|node| node.site().metrics.families()).await;
+    let actual = families.iter().map(|family| {
+        let suffix = if family.kind == "counter" { "_total" } else { "" };
+        format!("{}{suffix} {}", family.name, family.kind)
+    });
+    assert_documented("docs/METRICS.md", &documented.collect(), &actual.collect());
+}
