@@ -22,7 +22,7 @@ pub mod link;
 pub mod transfer;
 
 pub use millpond_base::{
-    access, class, entry, id, label, limits, matcher, memory, merging, mutant, record, retention, routing, time,
+    access, class, entry, id, label, limits, matcher, memory, merging, mutant, record, retention, routing, time, units,
     versioned,
 };
 pub use millpond_block as block;

@@ -33,4 +33,5 @@ pub mod record;
 pub mod retention;
 pub mod routing;
 pub mod time;
+pub mod units;
 pub mod versioned;

@@ -4,12 +4,20 @@ mod reading;
 mod spelled;
 mod zone;
 
+use std::fmt::Display;
+
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime};
+use jiff::tz::Offset;
+
 pub use reading::{DateEvidence, DateOrder, Time};
 pub use spelled::MONTHS;
-pub use spelled::Moment;
+pub use spelled::{Moment, parse_epoch};
 pub use zone::Zone;
 
 const NANOS: i64 = 1_000_000_000;
+const DAY: i64 = 86_400;
+const EPOCH: Date = Date::constant(1970, 1, 1);
 
 /// Parses an RFC 3339 timestamp, such as `2026-11-19T00:00:00.000000001+01:00`, into nanoseconds since the Unix epoch.
 ///
@@ -28,14 +36,11 @@ pub fn parse_rfc3339(text: &str) -> Option<i64> {
     }
     let (year, month, day) = (digits(&bytes[..4])?, digits(&bytes[5..7])?, digits(&bytes[8..10])?);
     let (hour, minute, second) = (digits(&bytes[11..13])?, digits(&bytes[14..16])?, digits(&bytes[17..19])?);
-    if !(1..=12).contains(&month) || !(1..=days_in(year, month)).contains(&day) {
-        return None;
-    }
     if hour > 23 || minute > 59 || second > 60 {
         return None;
     }
     let (nanos, zone) = fraction(&bytes[19..])?;
-    let seconds = days_since_epoch(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second - offset(zone)?;
+    let seconds = days_since_epoch(year, month, day)? * DAY + hour * 3_600 + minute * 60 + second - offset(zone)?;
     to_nanos(seconds, nanos)
 }
 
@@ -80,47 +85,27 @@ fn offset(zone: &[u8]) -> Option<i64> {
     }
 }
 
-/// Returns the number of days in a month, numbered 1 to 12.
-pub fn days_in(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+/// Returns the days from 1970-01-01 to a Gregorian date, or `None` if the date does not exist or its year is outside ±9999.
+pub fn days_since_epoch(year: i64, month: i64, day: i64) -> Option<i64> {
+    let date = Date::new(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?).ok()?;
+    Some(date.duration_since(EPOCH).as_secs() / DAY)
 }
 
-/// Returns the days since 1970-01-01 in the Gregorian calendar. Internally years start in March, so that the leap day comes last.
-pub fn days_since_epoch(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+/// Converts any number of seconds since the Unix epoch to the year and the other calendar fields in UTC.
+///
+/// jiff supports only the years ±9999, but the calendar repeats every 400 years, weekdays included. The returned `DateTime` is the
+/// equivalent time in the years 1970 to 2369, so use the returned year instead of its own.
+pub fn civil_from_seconds(seconds: i64) -> (i64, DateTime) {
+    const CYCLE: i64 = 146_097 * DAY;
+    let equivalent = Timestamp::from_second(seconds.rem_euclid(CYCLE)).expect("one cycle is within jiff's range");
+    let civil = Offset::UTC.to_datetime(equivalent);
+    (i64::from(civil.year()) + 400 * seconds.div_euclid(CYCLE), civil)
 }
 
-/// Converts days since 1970-01-01 to a Gregorian year, month and day (Howard Hinnant, low-level date algorithms).
-pub fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let of_era = days.rem_euclid(146_097);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, of_year - (153 * shifted + 2) / 5 + 1)
-}
-
-/// Formats a timestamp as RFC 3339 in UTC, without trailing zeros in the fraction.
-pub fn to_rfc3339(nanos: i64) -> String {
-    let seconds = nanos.div_euclid(NANOS);
-    let ((year, month, day), of_day) = (civil_from_days(seconds.div_euclid(86_400)), seconds.rem_euclid(86_400));
-    let (hour, minute, second) = (of_day / 3_600, of_day / 60 % 60, of_day % 60);
-    let fraction = format!(".{:09}", nanos.rem_euclid(NANOS));
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+/// Formats a timestamp as RFC 3339 in UTC, without trailing zeros in the fraction. With a precision, such as `{:.3}`, the fraction is
+/// truncated or padded to that many digits.
+pub fn to_rfc3339(nanos: i64) -> impl Display {
+    Timestamp::from_nanosecond(nanos.into()).expect("every i64 is within jiff's range")
 }
 
 #[cfg(test)]
@@ -145,6 +130,33 @@ mod tests {
             ("1970-01-01T00:00:00.1234567899Z", 123_456_789),
         ] {
             assert_eq!(parse_rfc3339(text), Some(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn timestamps_are_formatted_with_full_or_fixed_precision() {
+        for (nanos, full, millis) in [
+            (0, "1970-01-01T00:00:00Z", "1970-01-01T00:00:00.000Z"),
+            (NANOS / 2, "1970-01-01T00:00:00.5Z", "1970-01-01T00:00:00.500Z"),
+            (-1, "1969-12-31T23:59:59.999999999Z", "1969-12-31T23:59:59.999Z"),
+            (i64::MAX, "2262-04-11T23:47:16.854775807Z", "2262-04-11T23:47:16.854Z"),
+            (i64::MIN, "1677-09-21T00:12:43.145224192Z", "1677-09-21T00:12:43.145Z"),
+        ] {
+            assert_eq!(to_rfc3339(nanos).to_string(), full);
+            assert_eq!(format!("{:.3}", to_rfc3339(nanos)), millis);
+        }
+    }
+
+    #[test]
+    fn calendar_fields_are_correct_beyond_the_year_9999() {
+        for (seconds, expected) in [
+            (-62_135_596_800, (1, 1, 1, 0)),
+            (253_402_300_800, (10_000, 1, 1, 0)),
+            (i64::MAX, (292_277_026_596, 12, 4, 15)),
+            (i64::MIN, (-292_277_022_657, 1, 27, 8)),
+        ] {
+            let (year, civil) = civil_from_seconds(seconds);
+            assert_eq!((year, civil.month(), civil.day(), civil.hour()), expected);
         }
     }
 
@@ -183,9 +195,9 @@ mod tests {
 
         #[test]
         fn each_month_starts_one_day_after_the_previous_one_ends(year in 1_i64..9999, month in 1_i64..=12) {
-            let last = days_since_epoch(year, month, days_in(year, month));
+            let last = (28..=31).rev().find_map(|day| days_since_epoch(year, month, day)).unwrap();
             let (next_year, next_month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
-            prop_assert_eq!(days_since_epoch(next_year, next_month, 1), last + 1);
+            prop_assert_eq!(days_since_epoch(next_year, next_month, 1), Some(last + 1));
         }
     }
 }

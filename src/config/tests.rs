@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::values::measured;
 use super::*;
 use crate::retention::Policy;
+use crate::units::parse_size;
 
 mod page;
 
@@ -245,12 +245,23 @@ fn the_printed_settings_redact_the_cookie() {
 
 #[test]
 fn sizes_and_durations_are_parsed_with_their_unit() {
-    let units = [("", 1), ("KiB", 1 << 10)];
-    assert_eq!(measured("12", &units), Some(12));
-    assert_eq!(measured(" 2 kib ", &units), Some(2048));
-    for wrong in ["", "KiB", "-1", "1.5 KiB", "1 MiB", "99999999999999999999", "18446744073709551615 KiB"] {
-        assert_eq!(measured(wrong, &units), None, "{wrong}");
+    assert_eq!(parse_size("12"), Some(12));
+    assert_eq!(parse_size(" 2 kib "), Some(2048));
+    assert_eq!(parse_size("1 MiB"), Some(1 << 20));
+    for wrong in ["", "KiB", "-1", "1.5 KiB", "99999999999999999999", "18446744073709551615 KiB"] {
+        assert_eq!(parse_size(wrong), None, "{wrong}");
     }
+}
+
+#[test]
+fn settings_are_printed_in_the_syntax_that_older_releases_accept() {
+    for (written, printed) in [("1h30m", "90m"), ("1w", "7d"), ("1.5s", "1500ms"), ("1s999us", "1s")] {
+        let span: Span = toml::Value::from(written).try_into().unwrap();
+        assert_eq!(span.to_string(), printed);
+        assert_eq!(toml::Value::from(printed).try_into::<Span>().unwrap(), span);
+    }
+    let size: ByteSize = toml::Value::from("2MB").try_into().unwrap();
+    assert_eq!(size.to_string(), "2000000 B");
 }
 
 proptest! {
@@ -264,7 +275,6 @@ proptest! {
 
     #[test]
     fn a_size_round_trips_through_display(bytes in 0_u64..=u64::from(u32::MAX) * 1024) {
-        let units = [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
-        prop_assert_eq!(measured(&ByteSize(bytes).to_string(), &units), Some(bytes));
+        prop_assert_eq!(parse_size(&ByteSize(bytes).to_string()), Some(bytes));
     }
 }

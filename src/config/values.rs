@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::origin::{Authority, Host, Origin};
 use crate::limits::BACKUP_URL_BYTES_MAX;
+use crate::units::{DURATION_SYNTAX, SIZE_SYNTAX, parse_duration, parse_size};
 
 /// A size in bytes, written as a number or as a string such as `"64 MiB"`.
+///
+/// It is displayed in bytes or a binary unit, because older releases reject decimal units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
@@ -25,7 +28,9 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// A duration, written as a string such as `"30s"`, `"15m"`, `"2h"` or `"7d"`.
+/// A duration, written as a string such as `"30s"`, `"1h30m"` or `"7d"`, and rounded down to whole milliseconds.
+///
+/// It is displayed as one integer with a unit from `ms` to `d`, the only syntax that older releases accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
@@ -41,23 +46,13 @@ impl fmt::Display for Span {
     }
 }
 
-/// Parses a number with a unit and returns their product, or `None` if the text is malformed or the product overflows.
-pub(super) fn measured(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let number: u64 = text[..digits].parse().ok()?;
-    let unit = text[digits..].trim_start();
-    let (_, factor) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    number.checked_mul(*factor)
-}
-
 struct ByteSizeVisitor;
 
 impl Visitor<'_> for ByteSizeVisitor {
     type Value = ByteSize;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a size in bytes such as 1048576 or \"64 MiB\"")
+        f.write_str(SIZE_SYNTAX)
     }
 
     fn visit_i64<E: de::Error>(self, value: i64) -> Result<ByteSize, E> {
@@ -69,8 +64,7 @@ impl Visitor<'_> for ByteSizeVisitor {
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<ByteSize, E> {
-        let units = [("", 1), ("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
-        measured(value, &units).map(ByteSize).ok_or_else(|| E::invalid_value(de::Unexpected::Str(value), &self))
+        parse_size(value).map(ByteSize).ok_or_else(|| E::invalid_value(de::Unexpected::Str(value), &self))
     }
 }
 
@@ -86,12 +80,12 @@ impl Visitor<'_> for SpanVisitor {
     type Value = Span;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a duration such as \"30s\", \"15m\", \"2h\" or \"7d\"")
+        f.write_str(DURATION_SYNTAX)
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<Span, E> {
-        let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-        let millis = measured(value, &units).ok_or_else(|| E::invalid_value(de::Unexpected::Str(value), &self))?;
+        let millis = parse_duration(value).and_then(|duration| u64::try_from(duration.as_millis()).ok());
+        let millis = millis.ok_or_else(|| E::invalid_value(de::Unexpected::Str(value), &self))?;
         Ok(Span(Duration::from_millis(millis)))
     }
 }

@@ -1,69 +1,34 @@
 //! Parses the timestamps and durations in queries and request parameters.
 
+use std::time::Duration;
+
 use millpond_base::time::parse_rfc3339;
+use millpond_base::units::{self, DURATION_SYNTAX};
 
 use super::error::QueryError;
 
 const SECOND: i64 = 1_000_000_000;
-/// Each unit is listed before its prefixes.
-const UNITS: [(&str, i64); 11] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
-    ("ms", 1_000_000),
-    ("s", SECOND),
-    ("m", 60 * SECOND),
-    ("h", 3_600 * SECOND),
-    ("d", 86_400 * SECOND),
-    ("w", 7 * 86_400 * SECOND),
-    ("y", 365 * 86_400 * SECOND),
-];
 
-/// Multiplies a decimal number by `unit`. The result is exact down to one nanosecond.
-fn scaled(number: &str, unit: i64) -> Option<i64> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if whole.is_empty() && fraction.is_empty() {
-        return None;
-    }
-    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits(whole) || !digits(fraction) {
-        return None;
-    }
-    let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let fraction = &fraction[..fraction.len().min(15)];
-    let part = if fraction.is_empty() {
-        0
-    } else {
-        let scale = 10_i128.pow(u32::try_from(fraction.len()).ok()?);
-        i64::try_from(fraction.parse::<i128>().ok()?.checked_mul(i128::from(unit))? / scale).ok()?
-    };
-    whole.checked_mul(unit)?.checked_add(part)
+fn to_nanoseconds(duration: Duration) -> Option<i64> {
+    i64::try_from(duration.as_nanos()).ok()
 }
 
-/// Parses a duration such as `5m`, `1h30m`, `1234ms` or `1.5s` into nanoseconds.
+/// Parses a LogQL duration such as `5m`, `1h30m`, `1234ms` or `1.5s` into nanoseconds. As in Loki, upper case and whitespace are invalid.
 pub fn duration(text: &str) -> Option<i64> {
-    let mut rest = text;
-    let mut total = 0_i64;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(digits);
-        let letters = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let (_, nanoseconds) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        total = total.checked_add(scaled(number, *nanoseconds)?)?;
-        rest = tail;
+    if text.contains(|c: char| c.is_ascii_uppercase() || c.is_whitespace()) {
+        return None;
     }
-    (!text.is_empty()).then_some(total)
+    units::parse_duration(text).and_then(to_nanoseconds)
 }
 
-/// Parses a positive duration parameter, given as for `duration` or as decimal seconds.
+/// Parses a positive duration parameter into nanoseconds. A number without a unit is seconds.
 pub fn parse_duration(name: &str, text: &str) -> Result<i64, QueryError> {
-    let found = duration(text).or_else(|| scaled(text, SECOND)).filter(|nanoseconds| *nanoseconds > 0);
+    let found = units::parse_duration(text).or_else(|| units::parse_seconds(text));
+    let found = found.and_then(to_nanoseconds).filter(|nanoseconds| *nanoseconds > 0);
     found.ok_or_else(|| QueryError::Parameter {
         name: name.to_owned(),
         value: text.to_owned(),
-        expected: "a positive duration such as 1234ms or 5m, or seconds as a decimal number".to_owned(),
+        expected: format!("{DURATION_SYNTAX} or seconds as a decimal number, greater than zero"),
     })
 }
 
@@ -75,7 +40,7 @@ pub fn parse_time(name: &str, text: &str) -> Result<i64, QueryError> {
         let found = if digits.len() > 10 && !digits.contains('.') {
             digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<i64>().ok()).flatten()
         } else {
-            scaled(digits, SECOND)
+            units::parse_seconds(digits).and_then(to_nanoseconds)
         };
         found.map(|nanoseconds| sign * nanoseconds)
     };
@@ -104,10 +69,11 @@ mod tests {
         assert_eq!(duration("1h30m"), Some(5_400 * SECOND));
         assert_eq!(duration("1.5s"), Some(1_500_000_000));
         assert_eq!(duration("2d"), Some(172_800 * SECOND));
-        for wrong in ["", "5", "m", "5x", "5m3", "..s", "99999999999y", "-5m"] {
+        for wrong in ["", "5", "m", "5x", "5m3", "..s", "99999999999y", "-5m", "5M", "5 m"] {
             assert_eq!(duration(wrong), None, "{wrong}");
         }
         assert_eq!(parse_duration("step", "0.5").unwrap(), SECOND / 2);
+        assert_eq!(parse_duration("step", "1H 30m").unwrap(), 5_400 * SECOND);
         assert!(parse_duration("step", "0").is_err());
     }
 

@@ -59,6 +59,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
 use hyper::{StatusCode, Uri};
+use millpond::units::{SIZE_SYNTAX, parse_size};
 use millpond_client::credentials::Credentials;
 use millpond_client::http::{Client, LoadError};
 use serde::de::DeserializeOwned;
@@ -208,19 +209,7 @@ pub(crate) fn label_argument(text: &str) -> Result<(String, String), String> {
 
 /// Parses a size such as `512KiB`, `64MB`, `1GB` or `1000000`.
 pub(crate) fn bytes_argument(text: &str) -> Result<u64, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let unit = match text[digits..].trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "kib" => 1 << 10,
-        "mib" => 1 << 20,
-        "gib" => 1 << 30,
-        _ => return Err(format!("`{text}` is not a size in bytes; use for example 512KiB, 64MB or 1GB")),
-    };
-    let number: u64 = text[..digits].parse().map_err(|error| format!("`{text}`: {error}"))?;
-    number.checked_mul(unit).ok_or_else(|| format!("`{text}` is too large"))
+    parse_size(text).ok_or_else(|| format!("`{text}` is not {SIZE_SYNTAX}"))
 }
 
 /// Formats labels as a LogQL selector, e.g. `{a="b",c="d"}`. If a name is repeated, the first value wins.

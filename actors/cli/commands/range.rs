@@ -14,7 +14,7 @@ pub(crate) struct RangeArgs {
     /// Length of the time range, counted back from --to: 90s, 15m, 1h30m, 2d
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = moment::parse_duration)]
     since: Duration,
-    /// Start of the range, instead of --since: RFC 3339, Unix time in seconds or nanoseconds, `now`, or a duration ago such as 15m
+    /// Start of the range, instead of --since: RFC 3339, Unix time in s, ms, us or ns, `now`, or a duration ago such as 15m
     #[arg(long, value_name = "TIME", value_parser = moment_argument, conflicts_with = "since")]
     from: Option<i64>,
     /// End of the range, in the same formats as --from; defaults to now
@@ -43,7 +43,7 @@ impl RangeArgs {
 fn moment_argument(text: &str) -> Result<i64, String> {
     moment_at(text, now()).ok_or_else(|| {
         format!(
-            "`{text}` is not a valid time; use RFC 3339 such as 2026-11-21T08:00:00Z, Unix time in seconds or nanoseconds, now, or \
+            "`{text}` is not a valid time; use RFC 3339 such as 2026-11-21T08:00:00Z, Unix time in s, ms, us or ns, now, or \
              15m for fifteen minutes ago"
         )
     })
@@ -73,6 +73,9 @@ mod tests {
             ("now-1h30m", Some(now - 5_400 * second)),
             ("2023-11-14T22:13:20Z", Some(now)),
             ("1700000000", Some(now)),
+            ("1700000000000", Some(now)),
+            ("1700000000000000", Some(now)),
+            ("1w", Some(now - 604_800 * second)),
             ("nowhere", None),
             ("now-", None),
             ("now+1h", None),

@@ -10,10 +10,9 @@
 //! in the future, the zone must be wrong and the timestamp is invalid.
 
 use super::zone::meanings;
-use super::{DateOrder, NANOS, Time, Zone, days_in, days_since_epoch, to_nanos};
+use super::{DAY, DateOrder, NANOS, Time, Zone, civil_from_seconds, days_since_epoch, to_nanos};
 use crate::limits::TIMESTAMP_AHEAD_MAX;
 
-const DAY: i64 = 86_400;
 /// The three-letter month abbreviations.
 pub const MONTHS: [&[u8; 3]; 12] =
     [b"jan", b"feb", b"mar", b"apr", b"may", b"jun", b"jul", b"aug", b"sep", b"oct", b"nov", b"dec"];
@@ -42,7 +41,7 @@ impl Moment {
         }
         let text = text.trim_ascii();
         let text = text.strip_prefix("/Date(").and_then(|text| text.strip_suffix(")/")).unwrap_or(text);
-        if let Some(nanos) = number(text) {
+        if let Some(nanos) = parse_epoch(text) {
             return Time::At(nanos);
         }
         let mut cursor = Cursor(text.as_bytes());
@@ -121,7 +120,7 @@ fn rfc3339(text: &[u8]) -> Option<Spelled> {
 }
 
 /// Parses a Unix time in seconds, milliseconds, microseconds or nanoseconds, choosing the unit that puts it closest to this century.
-fn number(text: &str) -> Option<i64> {
+pub fn parse_epoch(text: &str) -> Option<i64> {
     let (whole, rest) = text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'-').count());
     let nanos = if rest.is_empty() { 0 } else { nanos_of(rest.strip_prefix('.')?.as_bytes())? };
     let whole: i64 = whole.parse().ok()?;
@@ -195,15 +194,12 @@ impl Spelled {
 
     /// Returns the local wall-clock time in `year`, as seconds since 1970, or `None` if the date does not exist.
     fn wall(&self, year: i64) -> Option<i64> {
-        let is_day = (1..=12).contains(&self.month) && (1..=days_in(year, self.month)).contains(&self.day);
-        is_day.then(|| days_since_epoch(year, self.month, self.day) * DAY + self.seconds)
+        Some(days_since_epoch(year, self.month, self.day)? * DAY + self.seconds)
     }
 }
 
 fn year_of(seconds: i64) -> i64 {
-    let day = seconds.div_euclid(DAY);
-    let about = 1970 + day.div_euclid(if day < 0 { 365 } else { 366 });
-    (about..).find(|year| days_since_epoch(year + 1, 1, 1) > day).unwrap_or(about)
+    civil_from_seconds(seconds).0
 }
 
 /// The unparsed rest of the input.
@@ -671,7 +667,7 @@ mod tests {
         #[test]
         fn year_of_returns_the_year_that_contains_the_day(days in -200_000_i64..200_000) {
             let year = year_of(days * DAY);
-            prop_assert!(days_since_epoch(year, 1, 1) <= days && days < days_since_epoch(year + 1, 1, 1));
+            prop_assert!(days_since_epoch(year, 1, 1).unwrap() <= days && days < days_since_epoch(year + 1, 1, 1).unwrap());
         }
     }
 }

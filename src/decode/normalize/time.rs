@@ -71,6 +71,6 @@ impl Normalizer {
             return;
         }
         record.time = if self.source.arrival_time { Time::At(self.moment.now) } else { Time::Invalid };
-        record.fields.push((ORIGINAL_TIMESTAMP, to_rfc3339(nanos).into()));
+        record.fields.push((ORIGINAL_TIMESTAMP, to_rfc3339(nanos).to_string().into()));
     }
 }

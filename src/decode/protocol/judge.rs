@@ -243,7 +243,7 @@ impl<'a> Judge<'a> {
         *stamp = Stamp::At(self.acceptance.now);
         self.decided(REPLACED | (self.records as u64 + 1));
         self.repaired(repair);
-        Some((ORIGINAL_TIMESTAMP, to_rfc3339(original).into()))
+        Some((ORIGINAL_TIMESTAMP, to_rfc3339(original).to_string().into()))
     }
 
     pub(super) fn repaired(&mut self, repair: Repair) {

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use millpond_base::time::{civil_from_days, days_in, days_since_epoch};
+use millpond_base::time::{civil_from_seconds, days_since_epoch};
 
 const DAY: i64 = 86_400;
 const MONTHS: [&str; 12] = [
@@ -186,15 +186,14 @@ impl Time {
 
     fn civil(&self) -> Civil {
         let local = self.seconds.saturating_add(self.offset);
-        let days = local.div_euclid(DAY);
-        let (year, month, day) = civil_from_days(days);
+        let (year, civil) = civil_from_seconds(local);
         Civil {
             year,
-            month,
-            day,
+            month: civil.month().into(),
+            day: civil.day().into(),
             second_of_day: local.rem_euclid(DAY),
-            weekday: (days + 4).rem_euclid(7) as usize,
-            day_of_year: days - days_since_epoch(year, 1, 1) + 1,
+            weekday: civil.weekday().to_sunday_zero_offset() as usize,
+            day_of_year: civil.day_of_year().into(),
         }
     }
 
@@ -448,14 +447,8 @@ impl Found {
             Some(_) | None => self.hour,
         };
         let days = match self.day_of_year {
-            Some(day) => days_since_epoch(self.year, 1, 1) + day - 1,
-            None => {
-                let (month, day) = (self.month.unwrap_or(1), self.day.unwrap_or(1));
-                if day > days_in(self.year, month) {
-                    return None;
-                }
-                days_since_epoch(self.year, month, day)
-            }
+            Some(day) => days_since_epoch(self.year, 1, 1)? + day - 1,
+            None => days_since_epoch(self.year, self.month.unwrap_or(1), self.day.unwrap_or(1))?,
         };
         let offset = self.offset.unwrap_or(0);
         let seconds = days * DAY + hour * 3_600 + self.minute * 60 + self.second - offset;

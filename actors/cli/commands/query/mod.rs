@@ -144,7 +144,7 @@ async fn answered(args: &Args) -> Result<bool> {
 async fn ask(args: &Args, from: i64, to: i64) -> Result<bytes::Bytes> {
     let (from, to, limit) = (from.to_string(), to.to_string(), args.limit.to_string());
     let direction = if args.direction == Direction::Backward { "backward" } else { "forward" };
-    let step = args.step.map(|step| format!("{}ms", step.as_millis()));
+    let step = args.step.map(|step| format!("{}ns", step.as_nanos()));
     let mut pairs = vec![("query", args.query.as_str()), ("limit", &limit), ("direction", direction)];
     if args.instant {
         pairs.push(("time", &to));
