@@ -356,8 +356,8 @@ fn nowhere(cluster: &ClusterReport, member: &MemberReport) -> Option<String> {
     let copies = cluster.copies as usize;
     (member.replicas + member.lost > 0 && others < copies).then(|| {
         format!(
-            "its replicas have nowhere to go, as each shard has {copies} copies and {others} other nodes are active: let \
-             another join with `millpond node add`, or end the drain with `millpond node undrain {id}`"
+            "its replicas cannot be moved, because each shard needs {copies} replicas and only {others} other nodes are active: add \
+             a node with `millpond node add`, or cancel the drain with `millpond node undrain {id}`"
         )
     })
 }
@@ -507,7 +507,7 @@ mod tests {
             said
         };
         let said = look(&[1, 3], 3);
-        assert!(said.contains("3 copies and 2 other nodes are active") && said.contains("undrain 2"), "{said}");
+        assert!(said.contains("3 replicas and only 2 other nodes are active") && said.contains("undrain 2"), "{said}");
         assert!(look(&[1, 3, 4], 3).ends_with("no moves in progress"));
     }
 

@@ -47,7 +47,7 @@ pub(crate) async fn run(nodes: &NodesArgs, as_json: bool) -> Result<ExitCode> {
             say!("{}", paint.level(if finding.split { "critical" } else { "warn" }, &finding.what))?;
         }
         if findings.is_empty() {
-            say!("{asked} nodes agree on the leader and the term of every group")?;
+            say!("{asked} nodes agree on the leader and term of every Raft group")?;
         }
     }
     Ok(if findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -60,12 +60,12 @@ async fn look(nodes: &NodesArgs) -> Result<(Vec<Finding>, usize)> {
     for member in cluster.nodes.iter().filter(|member| member.state != "removed") {
         let asked = match &member.url {
             Some(url) => ask(&nodes.others(vec![url.clone()]), "/api/v1/replicas").await,
-            None => Err(anyhow::anyhow!("node {} does not know where clients reach it", cluster.seen_from)),
+            None => Err(anyhow::anyhow!("node {} does not know its client URL", cluster.seen_from)),
         };
         match asked {
             Ok(standings) => drop(views.insert(member.node, standings)),
             Err(error) => {
-                let what = format!("node {} was not asked: {error:#}", member.node);
+                let what = format!("node {} could not be queried: {error:#}", member.node);
                 findings.push(Finding { shard: None, split: false, what });
             }
         }
@@ -88,7 +88,7 @@ fn compare(views: &BTreeMap<NodeId, Vec<ReplicaStatus>>) -> Vec<Finding> {
 fn compare_group(shard: ShardId, replicas: &[(NodeId, &ReplicaStatus)]) -> Option<Finding> {
     let mut leaders: BTreeMap<Term, Vec<String>> = BTreeMap::new();
     for (node, standing) in replicas.iter().filter(|(_, standing)| standing.role == ReplicaRole::Leader) {
-        let committed = format!("node {node} (committed {}, last {})", standing.committed, standing.appended);
+        let committed = format!("node {node} (commit index {}, last index {})", standing.committed, standing.appended);
         leaders.entry(standing.term).or_default().push(committed);
     }
     let finding = |split, what| Some(Finding { shard: Some(shard.to_string()), split, what });
@@ -102,8 +102,9 @@ fn compare_group(shard: ShardId, replicas: &[(NodeId, &ReplicaStatus)]) -> Optio
         return None;
     }
     let said = replicas.iter().map(|(node, standing)| {
-        let leader = standing.leader.map_or_else(|| "nobody".to_owned(), |leader| format!("node {leader}"));
-        format!("node {node} follows {leader} in term {} (committed {})", standing.term, standing.committed)
+        let leader =
+            standing.leader.map_or_else(|| "no leader".to_owned(), |leader| format!("node {leader} as leader"));
+        format!("node {node} reports {leader} in term {} (commit index {})", standing.term, standing.committed)
     });
     finding(false, format!("{shard}: {}", said.collect::<Vec<_>>().join("; ")))
 }
@@ -133,7 +134,10 @@ mod tests {
     fn two_leaders_in_one_term_are_a_split_brain() {
         let found = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Leader, 4, Some(2))]);
         assert!(found.len() == 1 && found[0].split, "{found:?}");
-        assert!(found[0].what.contains("2 leaders in term 4: node 1 (committed 0, last 0), node 2"), "{found:?}");
+        assert!(
+            found[0].what.contains("2 leaders in term 4: node 1 (commit index 0, last index 0), node 2"),
+            "{found:?}"
+        );
     }
 
     #[test]
@@ -141,7 +145,7 @@ mod tests {
         let deposed = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Leader, 5, Some(2))]);
         assert!(deposed.len() == 1 && !deposed[0].split);
         let alone = findings([standing(ReplicaRole::Leader, 4, Some(1)), standing(ReplicaRole::Candidate, 4, None)]);
-        assert!(alone[0].what.ends_with("node 2 follows nobody in term 4 (committed 0)"), "{alone:?}");
+        assert!(alone[0].what.ends_with("node 2 reports no leader in term 4 (commit index 0)"), "{alone:?}");
     }
 
     #[test]

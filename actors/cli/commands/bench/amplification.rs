@@ -20,12 +20,16 @@ pub(super) async fn report(report: &mut Report, cluster: &LocalCluster, client: 
         merges += written(&text, "merge")?;
     }
     if seals > 0.0 {
-        report.figure("segments written by seals", seals / 1e6, "MB");
+        report.figure("segment bytes written by sealing", seals / 1e6, "MB");
         report
-            .figure("segments written by seals and merges, over those", (seals + merges) / seals, "")
+            .figure(
+                "write amplification: bytes written by sealing and compaction, relative to sealing only",
+                (seals + merges) / seals,
+                "",
+            )
             .at_most(AT_MOST);
     } else {
-        report.note("nothing was sealed, so nothing is said of write amplification".to_owned());
+        report.note("Write amplification was not measured, because no segment was sealed.".to_owned());
     }
     Ok(())
 }

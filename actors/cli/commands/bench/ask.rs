@@ -89,7 +89,7 @@ fn explain(answer: &Value) -> Option<String> {
     let shards = explain.get("shards")?.as_array()?;
     let of_shards = |name: &str| shards.iter().filter_map(|shard| seconds(shard, name)).sum::<f64>() * 1e3;
     Some(format!(
-        "read {} of {} blocks and {} of {} batches: {} records, {} raw, {} of blocks; shards together: view {:.0}, \
+        "read {} of {} blocks and {} of {} batches: {} records, {} uncompressed, {} compressed; summed across shards: view {:.0}, \
          wait {:.0}, scan {:.0} ms; gather {:.0}, merge {:.1} ms",
         count("/total/read/blocks")?,
         count("/total/considered/blocks")?,
@@ -123,7 +123,9 @@ mod tests {
         let explained = json!({"total": total, "time": time, "shards": [shard, shard]});
         let text = explain(&json!({"data": {"explain": explained}})).unwrap();
         assert!(
-            text.starts_with("read 3 of 4 blocks and 2 of 2 batches: 9 records, 2.00 MB raw, 1.00 kB of blocks; "),
+            text.starts_with(
+                "read 3 of 4 blocks and 2 of 2 batches: 9 records, 2.00 MB uncompressed, 1.00 kB compressed; "
+            ),
             "{text}"
         );
         assert!(text.ends_with("wait 500, scan 1000 ms; gather 20, merge 1.0 ms"), "{text}");

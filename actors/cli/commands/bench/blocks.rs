@@ -102,14 +102,24 @@ impl Looked {
         let mut columns: Vec<(&str, u64)> = self.columns.iter().map(|(name, (stored, _))| (*name, *stored)).collect();
         columns.sort_by_key(|(_, stored)| std::cmp::Reverse(*stored));
         let all: u64 = columns.iter().map(|(_, stored)| stored).sum();
-        report.figure_over("columns of all blocks", all as f64 / 1e6, "MB", zstd / 1e6);
+        report.figure_over(
+            "size of all block columns, compared with zstd -3 of the lines",
+            all as f64 / 1e6,
+            "MB",
+            zstd / 1e6,
+        );
         let others = columns.split_off(columns.len().min(COLUMNS_SHOWN));
         for (name, stored) in columns {
-            report.figure_over(&format!("  {name}"), stored as f64 / 1e6, "MB", zstd / 1e6);
+            report.figure_over(&format!("size of the `{name}` column"), stored as f64 / 1e6, "MB", zstd / 1e6);
         }
         if !others.is_empty() {
             let stored: u64 = others.iter().map(|(_, stored)| stored).sum();
-            report.figure_over(&format!("  {} others", others.len()), stored as f64 / 1e6, "MB", zstd / 1e6);
+            report.figure_over(
+                &format!("size of the {} other columns", others.len()),
+                stored as f64 / 1e6,
+                "MB",
+                zstd / 1e6,
+            );
         }
     }
 }
@@ -126,16 +136,18 @@ pub(super) fn report(report: &mut Report, data: &Path, shards: u32, lines: Basel
         }
     }
     if looked.blocks == 0 {
-        report.note("there is no segment to look into".to_owned());
+        report.note("Blocks were not inspected, because no segment was sealed.".to_owned());
         return Ok(());
     }
     looked.report_columns(report, lines.zstd_bytes as f64 * looked.rows as f64 / lines.rows as f64);
-    report.figure("segments", f64::from(looked.segments), "");
-    report.figure("blocks", f64::from(looked.blocks), "");
+    report.figure("number of segments", f64::from(looked.segments), "");
+    report.figure("number of blocks", f64::from(looked.blocks), "");
     let opening = looked.opening.as_secs_f64() * 1e6 / f64::from(looked.blocks);
-    report.figure("opening a block, 1 core", opening, "us").at_most(OPEN_AT_MOST);
+    report.figure("time to open a block on one core", opening, "us").at_most(OPEN_AT_MOST);
     let decoding = looked.raw_bytes as f64 / 1e6 / looked.decoding.as_secs_f64();
-    report.figure("decoding all of a block, 1 core", decoding, "MB/s of raw lines").at_least(DECODE_AT_LEAST);
+    report
+        .figure("block decoding throughput on one core, all columns", decoding, "MB/s uncompressed")
+        .at_least(DECODE_AT_LEAST);
     Ok(())
 }
 
@@ -177,8 +189,10 @@ impl Packing {
 
     pub(super) fn report(self, report: &mut Report) {
         let (sealed, zstd) = (self.sealed as f64 / 1e6, self.zstd as f64 / 1e6);
-        report.figure_over("lines of the input as sealed blocks", sealed, "MB", zstd).at_most(PACKED_AT_MOST * zstd);
-        report.figure("baseline: zstd -3 of the lines of the input", zstd, "MB");
+        report
+            .figure_over("size of the input file's lines as sealed blocks", sealed, "MB", zstd)
+            .at_most(PACKED_AT_MOST * zstd);
+        report.figure("baseline: size of the input file's lines after zstd -3", zstd, "MB");
     }
 }
 
@@ -203,7 +217,7 @@ mod tests {
         let mut report = Report::new("query", "nothing");
         looked.report_columns(&mut report, 1e6);
         let text = report.text();
-        assert!(text.contains("columns of all blocks") && text.contains(" others"), "{text}");
+        assert!(text.contains("size of all block columns") && text.contains(" other columns"), "{text}");
     }
 
     #[test]

@@ -76,18 +76,23 @@ impl Crowd<'_> {
         }
         clock.phase(&format!("{CLIENTS} clients, no pushes"))?;
         let alone = self.ask(1).await?;
-        clock.phase("pushes, no clients")?;
+        clock.phase("ingest throughput without queries")?;
         let sent_alone = self.send("alone").await?;
         quiet(self.cluster).await?;
         clock.phase(&format!("{CLIENTS} clients and pushes together"))?;
         let (beside, sent_beside) = tokio::try_join!(self.ask(2), self.send("beside"))?;
 
-        let p99 = alone.report(report, "no pushes", None);
-        beside.report(report, "beside pushes", Some(p99));
+        let p99 = alone.report(report, "without ingest", None);
+        beside.report(report, "during ingest", Some(p99));
         let rate = |bytes: u64| bytes as f64 / 1e6 / RUN.as_secs_f64();
-        report.figure("pushes, no clients", rate(sent_alone), "MB/s of raw lines");
+        report.figure("ingest throughput without queries", rate(sent_alone), "MB/s uncompressed");
         report
-            .figure_over("pushes beside clients", rate(sent_beside), "MB/s of raw lines", rate(sent_alone))
+            .figure_over(
+                "ingest throughput during concurrent queries",
+                rate(sent_beside),
+                "MB/s uncompressed",
+                rate(sent_alone),
+            )
             .at_least(RATE_AT_LEAST * rate(sent_alone));
         Ok(())
     }
@@ -104,7 +109,9 @@ impl Crowd<'_> {
                     let request = &requests[draws.draw() as usize % requests.len()];
                     match ask(&client, request, until, &mut answers.busy).await {
                         Ok(took) => answers.latencies.extend(took),
-                        Err(error) => answers.wrong.push(format!("{}, of many: {error:#}", request.name)),
+                        Err(error) => {
+                            answers.wrong.push(format!("{}, with concurrent clients: {error:#}", request.name))
+                        }
                     }
                 }
                 answers
@@ -151,16 +158,23 @@ impl Answers {
     /// Reports the latencies and returns the p99. If `alone` is given, checks the p99 against it.
     fn report(&self, report: &mut Report, run: &str, alone: Option<Duration>) -> Duration {
         let (p50, p99) = (quantile(&self.latencies, 0.5), quantile(&self.latencies, 0.99));
-        report.figure(&format!("{CLIENTS} clients, {run}: right answers"), self.latencies.len() as f64, "");
-        report.milliseconds(&format!("{CLIENTS} clients, {run}: p50"), p50);
-        let figure = report.milliseconds(&format!("{CLIENTS} clients, {run}: p99"), p99);
+        report.figure(&format!("{CLIENTS} query clients {run}: correct responses"), self.latencies.len() as f64, "");
+        report.milliseconds(&format!("{CLIENTS} query clients {run}: p50 latency"), p50);
+        let figure = report.milliseconds(&format!("{CLIENTS} query clients {run}: p99 latency"), p99);
         if let Some(alone) = alone.map(|alone| alone.as_secs_f64() * 1e3) {
             figure.over(alone).at_most(SLOWER_AT_MOST * alone);
         }
-        report.figure(&format!("{CLIENTS} clients, {run}: refused for want of room"), self.busy as f64, "times");
+        report.figure(
+            &format!("{CLIENTS} query clients {run}: queries rejected by backpressure"),
+            self.busy as f64,
+            "",
+        );
         self.wrong.iter().take(WRONG_SHOWN).for_each(|wrong| report.wrong(wrong.clone()));
         if self.wrong.len() > WRONG_SHOWN {
-            report.wrong(format!("and {} more of {CLIENTS} clients, {run}", self.wrong.len() - WRONG_SHOWN));
+            report.wrong(format!(
+                "and {} more wrong results with {CLIENTS} query clients {run}",
+                self.wrong.len() - WRONG_SHOWN
+            ));
         }
         p99
     }
@@ -218,10 +232,10 @@ mod tests {
             wrong: vec!["not this".to_owned(); wrong],
         };
         let mut report = Report::new("query", "nothing");
-        let alone = answers(10, 0).report(&mut report, "no pushes", None);
-        answers(49, 0).report(&mut report, "beside pushes", Some(alone));
+        let alone = answers(10, 0).report(&mut report, "without ingest", None);
+        answers(49, 0).report(&mut report, "during ingest", Some(alone));
         assert!(report.misses() == 0 && report.is_right());
-        answers(51, 7).report(&mut report, "beside pushes", Some(alone));
-        assert!(report.misses() == 1 && report.text().contains("and 2 more of 64 clients"));
+        answers(51, 7).report(&mut report, "during ingest", Some(alone));
+        assert!(report.misses() == 1 && report.text().contains("and 2 more wrong results with 64 query clients"));
     }
 }

@@ -34,10 +34,10 @@ impl Zstd {
     /// Reports `cost`, the CPU seconds per GB of all nodes, relative to the baseline.
     pub(super) fn judge(self, report: &mut Report, nodes: u64, cost: f64) -> Result<()> {
         let after = seconds_per_gb(&self.text)?;
-        report.figure("baseline: zstd -3 of the lines on one core, before", self.before, "s/GB");
-        report.figure("baseline: zstd -3 of the lines on one core, after", after, "s/GB");
+        report.figure("baseline: CPU time of zstd -3 on the same lines, before ingest", self.before, "s/GB");
+        report.figure("baseline: CPU time of zstd -3 on the same lines, after ingest", after, "s/GB");
         let ratio =
-            report.figure("processor time of all nodes over that of zstd", cost / self.before.midpoint(after), "");
+            report.figure("ingest CPU time of all nodes, relative to zstd -3", cost / self.before.midpoint(after), "");
         if let Some((_, most)) = AT_MOST.iter().find(|(of, _)| *of == nodes) {
             ratio.at_most(*most);
         }

@@ -77,23 +77,18 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     calm.sort_unstable();
     drained.sort_unstable();
     let mut report = Report::new(
-        format!("drain, 4 nodes, 16 shards, {} drains", args.rounds),
-        format!("{what}, one request of {REQUEST_BYTES} bytes at a time to every shard"),
+        format!("Draining a node: 4 nodes, 16 shards, {} drains", args.rounds),
+        format!("{what}; each shard receives one {REQUEST_BYTES}-byte request at a time"),
     );
     let millis = |of: Option<&Duration>| of.copied().unwrap_or_default().as_secs_f64() * 1e3;
     let baseline = millis(calm.last());
-    report.figure_over(
-        "longest pause of writes to a shard while a node is drained",
-        millis(drained.last()),
-        "ms",
-        baseline,
-    );
-    report.figure("baseline: longest pause in the 5 s before", baseline, "ms");
-    report.milliseconds("longest pause of a shard, median of shards", quantile(&drained, 0.5));
-    report.figure("most attempts that a request took while a node was drained", f64::from(attempts), "");
+    report.figure_over("longest write pause of any shard during a drain", millis(drained.last()), "ms", baseline);
+    report.figure("baseline: longest write pause in the 5 s before a drain", baseline, "ms");
+    report.milliseconds("longest write pause during a drain, median across shards", quantile(&drained, 0.5));
+    report.figure("maximum attempts per request during a drain", f64::from(attempts), "");
     let totals = traffic.totals();
-    report.figure("requests", totals.requests as f64, "");
-    report.figure("  of them sent again", totals.again as f64, "times");
+    report.figure("write requests", totals.requests as f64, "");
+    report.figure("write retries", totals.again as f64, "");
     Ok(report)
 }
 

@@ -74,14 +74,17 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     }
     worst.sort_unstable();
     every.sort_unstable();
-    let fault = if args.silent { "stop" } else { "kill" };
-    let bench = format!("failover, 3 nodes, 16 shards, {} {fault}s", args.rounds);
-    let mut report = Report::new(bench, format!("{what}, one request of 16 KiB at a time to every shard"));
-    report.milliseconds(&format!("last shard resumed, median of {fault}s"), quantile(&worst, 0.5));
-    report.milliseconds(&format!("last shard resumed, worst {fault}"), worst.last().copied().unwrap_or_default());
-    report.milliseconds("any shard resumed, median", quantile(&every, 0.5));
+    let fault = if args.silent { "SIGSTOP" } else { "SIGKILL" };
+    let bench = format!("Failover after {fault}: 3 nodes, 16 shards, {} rounds", args.rounds);
+    let mut report = Report::new(bench, format!("{what}; each shard receives one 16 KiB request at a time"));
+    report.milliseconds("time until all affected shards accept writes, median round", quantile(&worst, 0.5));
+    report.milliseconds(
+        "time until all affected shards accept writes, slowest round",
+        worst.last().copied().unwrap_or_default(),
+    );
+    report.milliseconds("time until an affected shard accepts writes, median across shards", quantile(&every, 0.5));
     let totals = traffic.totals();
-    report.figure("requests sent again", totals.again as f64, "");
+    report.figure("write retries", totals.again as f64, "");
     report.figure("records acknowledged", totals.acknowledged as f64, "");
     Ok(report)
 }

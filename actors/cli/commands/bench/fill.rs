@@ -77,14 +77,18 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let Held { head_bytes, segments, segment_bytes, .. } = held;
     let logged = head_bytes * 100 / LINES_PER_LOG_PERCENT;
     let data = format!(
-        "{segment_bytes} bytes in {segments} segments of 16 shards; {head_bytes} raw bytes of lines in the log, about \
-         {logged} bytes of its {log_bytes}"
+        "{segment_bytes} bytes in {segments} segments of 16 shards; {head_bytes} bytes of unsealed lines, which take about \
+         {logged} of the WAL's {log_bytes} bytes"
     );
-    let mut report = Report::new(format!("fill, one node, killed {} times", args.rounds), data);
+    let mut report = Report::new(format!("Restart after SIGKILL: 1 node, {} rounds", args.rounds), data);
     let baseline = quantile(&read, 0.5).as_secs_f64();
-    report.figure_over("ready after a kill, median", quantile(&ready, 0.5).as_secs_f64(), "s", baseline);
-    report.figure("ready after a kill, slowest", ready.last().copied().unwrap_or_default().as_secs_f64(), "s");
-    report.figure("baseline: reading the log's files once", baseline, "s");
+    report.figure_over("time from restart until ready, median", quantile(&ready, 0.5).as_secs_f64(), "s", baseline);
+    report.figure(
+        "time from restart until ready, maximum",
+        ready.last().copied().unwrap_or_default().as_secs_f64(),
+        "s",
+    );
+    report.figure("baseline: time to read the WAL files once", baseline, "s");
     Ok(report)
 }
 

@@ -84,7 +84,7 @@ impl Filled {
     /// Describes the data set for the report.
     pub(super) fn data(&self) -> String {
         let raw = self.traffic.totals().line_bytes;
-        format!("{raw} bytes of random base64 lines; {} bytes in {} segments", self.sealed, self.files.len())
+        format!("{raw} bytes of random base64 lines, stored as {} bytes in {} segments", self.sealed, self.files.len())
     }
 }
 

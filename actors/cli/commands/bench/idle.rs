@@ -31,12 +31,15 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let began = Instant::now();
     sleep(Duration::from_secs(args.seconds)).await;
     let took = began.elapsed().as_secs_f64();
-    let mut report = Report::new(format!("idle, 3 nodes, {} shards", args.shards), format!("none, for {took:.0} s"));
+    let mut report = Report::new(
+        format!("Idle cluster: 3 nodes, {} shards", args.shards),
+        format!("no ingest or queries for {took:.0} s"),
+    );
     for (node, before) in cluster.nodes.iter().zip(before) {
         let used = node.cpu()?.saturating_sub(before).as_secs_f64() / took * 100.0;
-        report.figure(&format!("node {}, processor", node.id), used, "% of a core");
+        report.figure(&format!("CPU usage of node {}", node.id), used, "% of a core");
         report.figure(
-            &format!("node {}, memory", node.id),
+            &format!("resident memory of node {}", node.id),
             node.resident_bytes()?.0 as f64 / f64::from(1 << 20),
             "MiB",
         );

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::super::{bytes_argument, now, selector};
+use super::super::{bytes_argument, counted, now, selector};
 use super::cost::Zstd;
 use super::rest::rested;
 use super::{ATTEMPT, Common, MEMORY_AT_MOST, Report, Scratch, amplification, lines, quantile, start_secured};
@@ -76,11 +76,14 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let pushes = prepare(&lines, args.bytes);
     let line_bytes: u64 = pushes.iter().map(|push| push.line_bytes as u64).sum();
     let sent_bytes: u64 = pushes.iter().map(|push| push.body.len() as u64).sum();
-    let data = format!("{what}, repeated to {line_bytes} bytes in {} pushes of {sent_bytes} bytes", pushes.len());
+    let data = format!(
+        "{what}, repeated to {line_bytes} bytes and sent in {} pushes totalling {sent_bytes} bytes",
+        pushes.len()
+    );
     let mut report = Report::new(
         format!(
-            "ingest, {} nodes, {} writers{}",
-            args.nodes,
+            "Ingest: {}, {} writers{}",
+            counted(args.nodes, "nodes"),
             args.writers,
             if args.secure { ", TLS and tokens" } else { "" }
         ),
@@ -106,30 +109,38 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let append = append_only(&scratch.0.join("append"), &pushes)?;
     let append_rate = line_bytes as f64 / 1e6 / append.as_secs_f64();
     report.figure_over(
-        "raw lines acknowledged",
+        "ingest throughput",
         line_bytes as f64 / 1e6 / loaded.took.as_secs_f64(),
-        "MB/s",
+        "MB/s uncompressed",
         append_rate,
     );
-    report.figure("baseline: append + fdatasync of the same bodies in 4 MiB groups", append_rate, "MB/s of raw lines");
+    report.figure(
+        "baseline: throughput of appending the request bodies to a file, with fdatasync every 4 MiB",
+        append_rate,
+        "MB/s uncompressed",
+    );
     let decode_cost = decode.as_secs_f64() / gb;
     report.figure_over(
-        "processor time of all nodes, sealing and merging included",
+        "ingest CPU time of all nodes, including sealing and compaction",
         cpu.as_secs_f64() / gb,
         "s/GB",
         decode_cost,
     );
-    report.figure("of it until the last acknowledgement", cpu_acknowledged.as_secs_f64() / gb, "s/GB");
-    report.figure("baseline: decode only", decode_cost, "s/GB");
+    report.figure(
+        "ingest CPU time of all nodes until the last acknowledgement",
+        cpu_acknowledged.as_secs_f64() / gb,
+        "s/GB",
+    );
+    report.figure("baseline: CPU time to decode the request bodies", decode_cost, "s/GB");
     zstd.judge(&mut report, args.nodes, cpu.as_secs_f64() / gb)?;
     let mut sorted = loaded.latencies;
     sorted.sort_unstable();
-    report.milliseconds("latency of a push, p50", quantile(&sorted, 0.5));
-    report.milliseconds("latency of a push, p99", quantile(&sorted, 0.99));
-    report.figure_over("on the disks of all nodes", disk as f64 / 1e6, "MB", sent_bytes as f64 / 1e6);
-    report.figure("baseline: the bodies as sent", sent_bytes as f64 / 1e6, "MB");
-    report.figure("most memory of one node", peak as f64 / 1e6, "MB").at_most(MEMORY_AT_MOST);
-    report.figure("nodes at rest when read (1 is yes)", f64::from(u8::from(rested)), "");
+    report.milliseconds("push latency at full throughput, p50", quantile(&sorted, 0.5));
+    report.milliseconds("push latency at full throughput, p99", quantile(&sorted, 0.99));
+    report.figure_over("disk usage of all nodes", disk as f64 / 1e6, "MB", sent_bytes as f64 / 1e6);
+    report.figure("baseline: size of the request bodies", sent_bytes as f64 / 1e6, "MB");
+    report.figure("peak memory of any node", peak as f64 / 1e6, "MB").at_most(MEMORY_AT_MOST);
+    report.figure("nodes were idle when measured (1 = yes, 0 = no)", f64::from(u8::from(rested)), "");
     drop(scratch);
     at_half_rate(&mut report, args, pushes, 2 * loaded.took).await?;
     Ok(report)
@@ -152,8 +163,8 @@ async fn at_half_rate(report: &mut Report, args: &Args, pushes: Vec<Push>, over:
     let mut latencies = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
     bar.finish_and_clear();
     latencies.sort_unstable();
-    report.milliseconds("latency of a push at half the rate, p50", quantile(&latencies, 0.5));
-    report.milliseconds("latency of a push at half the rate, p99", quantile(&latencies, 0.99)).at_most(P99_AT_MOST);
+    report.milliseconds("push latency at half throughput, p50", quantile(&latencies, 0.5));
+    report.milliseconds("push latency at half throughput, p99", quantile(&latencies, 0.99)).at_most(P99_AT_MOST);
     Ok(())
 }
 

@@ -220,7 +220,7 @@ fn lines(common: &Common) -> Result<(Vec<Line>, String)> {
         }
     }
     let count = lines.len();
-    Ok((lines, format!("{count} lines of {}", path.display())))
+    Ok((lines, format!("{count} lines from {}", path.file_name().unwrap_or_default().display())))
 }
 
 /// Returns the quantile `of` (0 to 1) of sorted values.

@@ -45,8 +45,11 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Report> {
-    let data = format!("short lines, {} in a request of JSON, for {} s each", args.records, args.seconds);
-    let mut report = Report::new("overload, one node".to_owned(), data);
+    let data = format!(
+        "JSON pushes of short lines, {} per request, for {} s per connection count",
+        args.records, args.seconds
+    );
+    let mut report = Report::new("Overload: 1 node".to_owned(), data);
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(ATTEMPT);
     let mut cluster = start(&scratch, 1, 16, &client).await?;
@@ -56,7 +59,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
 
     let best = press(address, FEW, args.records, length).await?;
     let mut stored = best.stored;
-    report.figure(&format!("baseline: stored in a second from {FEW} connections"), best.rate(length), "");
+    report.figure(&format!("baseline: throughput with {FEW} connections"), best.rate(length), "requests/s");
     for connections in &args.connections {
         let quiet = asked(address, 20).await?;
         let pressed = press(address, *connections, args.records, length).await?;
@@ -65,20 +68,26 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
         let after = asked(address, 20).await?;
         let of = |what: &str| format!("{connections} connections: {what}");
         report
-            .figure_over(&of("stored in a second"), pressed.rate(length), "", best.rate(length))
+            .figure_over(&of("throughput"), pressed.rate(length), "requests/s", best.rate(length))
             .at_least(KEPT_AT_LEAST * best.rate(length));
-        report.figure(&of("refused in a second"), pressed.refused.len() as f64 / length.as_secs_f64(), "");
+        report.figure(&of("rejection rate"), pressed.refused.len() as f64 / length.as_secs_f64(), "requests/s");
         let most = quantile(&pressed.refused, 0.99);
-        report.milliseconds(&of("until a refusal, p99"), most).at_most(REFUSED_AT_MOST);
-        report.figure(&of("refusals that do not say when to come again"), pressed.curt as f64, "").at_most(0.0);
-        report.milliseconds(&of("a cheap query, p95"), quantile(&pressed.queries, 0.95)).at_most(QUERY_AT_MOST);
+        report.milliseconds(&of("latency of rejected pushes, p99"), most).at_most(REFUSED_AT_MOST);
+        report.figure(&of("rejections without a Retry-After header"), pressed.curt as f64, "").at_most(0.0);
+        report
+            .milliseconds(&of("latency of a small query during overload, p95"), quantile(&pressed.queries, 0.95))
+            .at_most(QUERY_AT_MOST);
         let before = quantile(&quiet, 0.5);
-        report.milliseconds(&of("the same a second after"), quantile(&after, 0.5)).over(before.as_secs_f64() * 1e3);
+        report
+            .milliseconds(&of("median query latency 1 s after overload, compared with before"), quantile(&after, 0.5))
+            .over(before.as_secs_f64() * 1e3);
     }
     let held = count(&client, &url).await?;
     report.figure("records acknowledged", (stored * args.records as u64) as f64, "");
-    report.figure("records found", held as f64, "").at_least((stored * args.records as u64) as f64);
-    report.figure("most memory of the node", cluster.node(1).resident_bytes()?.1 as f64 / f64::from(1 << 20), "MiB");
+    report
+        .figure("records found by a query afterwards", held as f64, "")
+        .at_least((stored * args.records as u64) as f64);
+    report.figure("peak memory of the node", cluster.node(1).resident_bytes()?.1 as f64 / f64::from(1 << 20), "MiB");
     Ok(report)
 }
 

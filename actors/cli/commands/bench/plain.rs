@@ -107,10 +107,10 @@ impl Searcher {
     /// Returns the report names of the raw and the compressed search.
     pub(super) fn names(self) -> (&'static str, &'static str) {
         match self {
-            Self::Commands => ("rg -c of the raw lines", "zstd -dc | rg -c"),
+            Self::Commands => ("ripgrep on the uncompressed lines", "zstd and ripgrep on the compressed lines"),
             Self::Crates => (
-                "regex crate over the raw lines, 1 core (no rg here)",
-                "zstd crate into regex crate, 1 core (no rg here)",
+                "the regex crate on the uncompressed lines, one core",
+                "the zstd and regex crates on the compressed lines, one core",
             ),
         }
     }

@@ -84,7 +84,7 @@ pub(super) async fn run(args: &Args, chosen: &[Dialect]) -> Result<Report> {
     let (lines, what) = lines(&args.common)?;
     let requests = requests(&lines, args.bytes);
     let (records, gb) = (requests.iter().map(Vec::len).sum::<usize>(), (requests.len() * PUSH_BYTES) as f64 / 1e9);
-    let title = format!("ingest by protocol, {} nodes, {} writers", args.nodes, args.writers);
+    let title = format!("Ingest by protocol: {}, {} writers", super::super::counted(args.nodes, "nodes"), args.writers);
     let mut report =
         Report::new(title, format!("{what}, repeated to {records} records in {} requests", requests.len()));
     let chosen = if chosen.is_empty() { &Dialect::all()[1..] } else { chosen };
@@ -96,10 +96,10 @@ pub(super) async fn run(args: &Args, chosen: &[Dialect]) -> Result<Report> {
     let baseline = first.midpoint(last);
     for (dialect, cost) in chosen.iter().zip(&costs[1..]) {
         report
-            .figure_over(&format!("processor time, {dialect:?}"), *cost, "s/GB", baseline)
+            .figure_over(&format!("ingest CPU time with the {dialect:?} protocol"), *cost, "s/GB", baseline)
             .at_most(COST_AT_MOST * baseline);
     }
-    report.figure("baseline: Loki's push in protobuf, before them", first, "s/GB");
-    report.figure("baseline: the same after them", last, "s/GB");
+    report.figure("baseline: ingest CPU time with Loki protobuf, before the other protocols", first, "s/GB");
+    report.figure("baseline: ingest CPU time with Loki protobuf, after the other protocols", last, "s/GB");
     Ok(report)
 }

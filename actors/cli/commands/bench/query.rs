@@ -131,8 +131,9 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     }
     let day = Day::make(args.rows, input, &scratch.0, clock)?;
     let (bytes, ratio) = (day.plain.bytes, day.plain.ratio());
-    let data = format!("{} records, {bytes} bytes, templates of {what}; zstd -3 gives {ratio:.2}", args.rows);
-    let mut report = Report::new("query, 1 node", data);
+    let data =
+        format!("{} records, {bytes} bytes, derived from {what}; zstd -3 compression ratio {ratio:.2}", args.rows);
+    let mut report = Report::new("Queries: 1 node", data);
 
     let client = Client::new(PATIENCE);
     let cluster = start(&scratch, 1, SHARDS, &client).await?;
@@ -140,7 +141,7 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     bench.load(&mut report).await?;
     let warm = bench.ask_warm(&mut report).await?;
     bench.search_without_a_literal(&mut report).await?;
-    report.figure("most memory of the node, when all was asked", peak_mb(&bench.cluster)?, "MB");
+    report.figure("peak memory of the node after the warm queries", peak_mb(&bench.cluster)?, "MB");
     amplification::report(&mut report, &bench.cluster, &bench.client).await?;
     bench.ask_cold(&mut report, warm).await?;
     bench.look_into_blocks(&mut report).await?;
@@ -181,8 +182,8 @@ impl Bench<'_> {
         let rested = rested(cluster, client).await?;
         report_load(report, &loaded, cluster.cpu()?.saturating_sub(before), rested, zstd)?;
         let merging = amplification::merge_seconds(cluster, client).await?;
-        report.figure("of it at most for merging", merging / (loaded.line_bytes as f64 / 1e9), "s/GB");
-        report.figure("most memory of the node, when loaded", peak_mb(cluster)?, "MB").at_most(MEMORY_AT_MOST);
+        report.figure("compaction CPU time, upper bound", merging / (loaded.line_bytes as f64 / 1e9), "s/GB");
+        report.figure("peak memory of the node after ingest", peak_mb(cluster)?, "MB").at_most(MEMORY_AT_MOST);
         report_storage(report, &self.asked(SPAN), &day.plain).await
     }
 
@@ -207,11 +208,13 @@ impl Bench<'_> {
                 return Ok(());
             }
         };
-        let name = format!("{}, 24h", question.name);
+        let name = format!("latency of the `{}` query over 24h, warm", question.name);
         let search = self.day.searches.iter().find(|search| search.name == question.name);
         report.milliseconds(&name, median).over(search.map_or(0.0, |search| search.raw.as_secs_f64() * 1e3));
         let rate = self.day.plain.bytes as f64 / 1e6 / cpu.max(CPU_LEAST).as_secs_f64();
-        report.figure(&format!("{name}, 1 core"), rate, "MB/s of raw lines").at_least(EXPRESSION_AT_LEAST);
+        report
+            .figure(&format!("scan throughput of the `{}` query per core", question.name), rate, "MB/s uncompressed")
+            .at_least(EXPRESSION_AT_LEAST);
         Ok(())
     }
 
@@ -233,7 +236,7 @@ impl Bench<'_> {
         node.terminate(READY_WITHIN).await?;
         let lines = Baseline { rows: self.day.set.rows() as u64, zstd_bytes };
         if let Err(error) = blocks::report(report, &node.data, SHARDS, lines, self.clock) {
-            report.wrong(format!("the blocks of the node: {error:#}"));
+            report.wrong(format!("inspecting the node's blocks: {error:#}"));
         }
         node.start()?;
         Ok(wait_ready(node, &self.client, READY_WITHIN).await?)
@@ -255,7 +258,7 @@ impl Bench<'_> {
             pushes: pushes(set, rows).take(PUSHES_READY).collect(),
         };
         if let Err(error) = crowd.measure(report, self.clock).await {
-            report.wrong(format!("clients beside pushes: {error:#}"));
+            report.wrong(format!("concurrent queries and ingest: {error:#}"));
         }
         Ok(())
     }
@@ -284,10 +287,10 @@ fn make_plain(set: &Set, end: i64, folder: &Path, clock: Clock) -> Result<Plain>
 
 fn report_load(report: &mut Report, loaded: &Loaded, cpu: Duration, rested: bool, zstd: Zstd) -> Result<()> {
     let (gb, took) = (loaded.line_bytes as f64 / 1e9, loaded.took.as_secs_f64());
-    report.figure("loaded", gb * 1e3 / took, "MB/s of raw lines");
+    report.figure("ingest throughput", gb * 1e3 / took, "MB/s uncompressed");
     let cost = cpu.as_secs_f64() / gb;
-    report.figure("processor time of the load, sealing and merging included", cost, "s/GB");
-    report.figure("node at rest when asked (1 is yes)", f64::from(u8::from(rested)), "");
+    report.figure("ingest CPU time, including sealing and compaction", cost, "s/GB");
+    report.figure("node was idle before the queries (1 = yes, 0 = no)", f64::from(u8::from(rested)), "");
     zstd.judge(report, 1, cost)
 }
 
@@ -307,19 +310,19 @@ async fn report_storage(report: &mut Report, asked: &Asked<'_>, plain: &Plain) -
     let (heads, records) =
         (count("/data/stats/ingester/totalLinesSent")?, count("/data/stats/summary/totalLinesProcessed")?);
     let sealed = 1.0 - heads / records;
-    report.figure("of the records in segments, the rest in heads", sealed * 100.0, "%");
+    report.figure("share of records in sealed segments", sealed * 100.0, "%");
     if sealed <= 0.0 {
-        report.note("nothing is sealed of so few records".to_owned());
+        report.note("Disk usage was not measured, because there were too few records to seal a segment.".to_owned());
         return Ok(());
     }
     let mut kinds = BTreeMap::new();
     allocated(&asked.node.data.join("shards"), &mut kinds);
     for (kind, bytes) in &kinds {
-        report.figure(&format!("  allocated, {kind}"), *bytes as f64 / 1e6, "MB");
+        report.figure(&format!("disk usage of `{kind}` files"), *bytes as f64 / 1e6, "MB");
     }
     let (all, zstd) = (kinds.values().sum::<u64>() as f64 / 1e6, plain.zstd_bytes as f64 * sealed / 1e6);
-    report.figure_over("segments and manifests, allocated", all, "MB", zstd).at_most(DISK_AT_MOST * zstd);
-    report.figure("baseline: zstd -3 of as many of the lines", zstd, "MB");
+    report.figure_over("disk usage of segments and manifests", all, "MB", zstd).at_most(DISK_AT_MOST * zstd);
+    report.figure("baseline: size of the sealed share of the lines after zstd -3", zstd, "MB");
     Ok(())
 }
 
@@ -343,7 +346,7 @@ async fn ask_warm(
     range: &str,
     searches: &[Searched],
 ) -> Option<Duration> {
-    let name = format!("{}, {range}", question.name);
+    let name = format!("latency of the `{}` query over {range}, warm", question.name);
     let (median, cpu) = match asked.median(question).await {
         Ok(both) => both,
         Err(error) => {
@@ -360,16 +363,19 @@ async fn ask_warm(
         match asked.explained(question).await {
             Ok(explained) => {
                 let cpu = cpu.as_secs_f64() * 1e3;
-                report.note(format!("{name}: {cpu:.0} ms of processor time; {explained}"));
+                report.note(format!(
+                    "The `{}` query over {range} missed its target: {cpu:.0} ms of CPU time; {explained}",
+                    question.name
+                ));
             }
-            Err(error) => report.wrong(format!("{name}, explained: {error:#}")),
+            Err(error) => report.wrong(format!("{name}, with explain=true: {error:#}")),
         }
     }
     Some(median)
 }
 
 async fn ask_cold(report: &mut Report, asked: &Asked<'_>, question: &Question, warm: Option<Duration>) {
-    let name = format!("{}, 24h, cold", question.name);
+    let name = format!("latency of the `{}` query over 24h, cold", question.name);
     match asked.once(question).await {
         Ok(took) => {
             let figure = report.milliseconds(&name, took);
@@ -385,12 +391,12 @@ fn report_searches(report: &mut Report, day: &Day) {
     let Day { plain, searcher, searches, .. } = day;
     let (raw, packed) = searcher.names();
     for Searched { name, raw: took, .. } in searches {
-        report.milliseconds(&format!("baseline, {name}: {raw}"), *took);
+        report.milliseconds(&format!("baseline: `{name}` search with {raw}"), *took);
     }
     for Searched { name, unpacked: took, .. } in searches {
-        report.milliseconds(&format!("baseline, {name}: {packed}"), *took);
+        report.milliseconds(&format!("baseline: `{name}` search with {packed}"), *took);
     }
-    report.figure("baseline: zstd -3 of all lines", plain.zstd_bytes as f64 / 1e6, "MB");
+    report.figure("baseline: size of all lines after zstd -3", plain.zstd_bytes as f64 / 1e6, "MB");
 }
 
 /// Encodes rows as pushes of about 1 MiB of lines.

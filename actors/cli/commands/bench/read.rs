@@ -35,18 +35,18 @@ pub(super) fn run(args: &Args) -> Result<Report> {
         let mut from = input::open(path)?;
         let mut whole = Vec::new();
         from.read_to_end(&mut whole)?;
-        let mut report = Report::new("read, 1 core", path.display().to_string());
-        measure(&mut report, "the file", &whole.into());
+        let mut report = Report::new("File parsing: 1 core", path.display().to_string());
+        measure(&mut report, "the input file", &whole.into());
         return Ok(report);
     }
     let lines = Generator::new(1).lines(GENERATED_LINES);
-    let mut report = Report::new("read, 1 core", format!("{GENERATED_LINES} generated lines, seed 1"));
+    let mut report = Report::new("File parsing: 1 core", format!("{GENERATED_LINES} generated lines, seed 1"));
     let text: String = lines.iter().map(|line| format!("{TIME} {}\n", line.text)).collect();
     let object =
         |line: &Line| json!({ "time": TIME, "level": "info", "msg": line.text, "thread": 7 }).to_string() + "\n";
     let objects: String = lines.iter().map(object).collect();
-    measure(&mut report, "lines of text", &text.into()).at_least(TEXT_AT_LEAST);
-    measure(&mut report, "lines of JSON", &objects.into());
+    measure(&mut report, "plain text", &text.into()).at_least(TEXT_AT_LEAST);
+    measure(&mut report, "JSON lines", &objects.into());
     Ok(report)
 }
 
@@ -55,8 +55,8 @@ fn measure<'r>(report: &'r mut Report, name: &str, bytes: &Bytes) -> &'r mut Fig
     let rate = |took: Duration| bytes.len() as f64 / 1e6 / took.as_secs_f64();
     let baseline = rate(quickest(|| memchr::memchr_iter(b'\n', bytes).count()));
     let read = rate(quickest(|| records(bytes)));
-    report.figure(&format!("{name}, line ends found"), baseline, "MB/s");
-    report.figure_over(&format!("{name}, made records"), read, "MB/s", baseline)
+    report.figure(&format!("baseline: throughput of finding line endings in {name}"), baseline, "MB/s");
+    report.figure_over(&format!("throughput of parsing {name} into records"), read, "MB/s", baseline)
 }
 
 fn quickest(work: impl Fn() -> usize) -> Duration {

@@ -65,18 +65,22 @@ impl Loss {
 
 pub(super) async fn run(args: &Args) -> Result<Report> {
     let mut filled = fill(args).await?;
-    let mut report = Report::new("rehome, 4 nodes, 16 shards, one node lost", filled.data());
+    let mut report = Report::new("Re-replication after losing a node: 4 nodes, 16 shards", filled.data());
     let baseline = copy_plainly(&filled.files, &filled.scratch.0.join("plain"))?;
     let loss = lose(&mut filled).await?;
     let rate = |took: Duration| filled.sealed as f64 / 1e6 / took.as_secs_f64();
     let took = loss.restored.ended - loss.restored.began;
-    report.figure_over("sealed bytes replicated again, no load", rate(took), "MB/s", rate(baseline));
-    report.figure("baseline: the same files by one TCP stream, fsync at the end", rate(baseline), "MB/s");
-    report.figure("from the first move to the last", took.as_secs_f64(), "s");
-    report.figure("moves", loss.restored.moves as f64, "");
+    report.figure_over("re-replication throughput without writes", rate(took), "MB/s", rate(baseline));
+    report.figure(
+        "baseline: throughput of copying the same files over one TCP connection, with a final fsync",
+        rate(baseline),
+        "MB/s",
+    );
+    report.figure("re-replication time without writes", took.as_secs_f64(), "s");
+    report.figure("replicas moved", loss.restored.moves as f64, "");
     let before = loss.restored.began - loss.killed;
     let noticed = before.saturating_sub(GRACE);
-    report.figure("not counted: until the node was missed, without the grace of 2 s", noticed.as_secs_f64(), "s");
+    report.figure("time to detect the lost node, excluding the 2 s grace period", noticed.as_secs_f64(), "s");
     drop(filled);
     if !args.no_load {
         under_load(args, &mut report).await?;
@@ -128,17 +132,22 @@ async fn under_load(args: &Args, report: &mut Report) -> Result<()> {
     traffic.finish(writers).await?;
     let took = loss.restored.ended - loss.restored.began;
     let load = args.load as f64 / 1e6;
-    report.figure(&format!("with {load} MB/s of writes: from the first move to the last"), took.as_secs_f64(), "s");
+    report.figure(&format!("re-replication time with {load} MB/s of writes"), took.as_secs_f64(), "s");
     let copied = filled.sealed as f64 / 1e6 / took.as_secs_f64();
-    report.figure("  sealed bytes replicated again", copied, "MB/s");
+    report.figure(&format!("re-replication throughput with {load} MB/s of writes"), copied, "MB/s");
     let (before, during) = (traffic.latencies(&calm), traffic.latencies(&loss.copying()));
     let baseline = quantile(&before, 0.99).as_secs_f64() * 1e3;
-    report.figure_over("  p99 of writes meanwhile", quantile(&during, 0.99).as_secs_f64() * 1e3, "ms", baseline);
-    report.figure("  baseline: p99 before the node was lost", baseline, "ms");
-    report.milliseconds("  p50 of writes meanwhile", quantile(&during, 0.5));
-    report.milliseconds("  p50 before", quantile(&before, 0.5));
-    report.milliseconds("  slowest write meanwhile", during.last().copied().unwrap_or_default());
-    report.figure("  writes measured meanwhile", during.len() as f64, "");
+    report.figure_over(
+        "write latency during re-replication, p99",
+        quantile(&during, 0.99).as_secs_f64() * 1e3,
+        "ms",
+        baseline,
+    );
+    report.figure("baseline: write latency before the node was lost, p99", baseline, "ms");
+    report.milliseconds("write latency during re-replication, p50", quantile(&during, 0.5));
+    report.milliseconds("baseline: write latency before the node was lost, p50", quantile(&before, 0.5));
+    report.milliseconds("write latency during re-replication, maximum", during.last().copied().unwrap_or_default());
+    report.figure("writes measured during re-replication", during.len() as f64, "");
     Ok(())
 }
 

@@ -71,7 +71,7 @@ impl Figure {
         let verdict = if self.misses() { "MISS" } else { "PASS" };
         let bounds = [("most", self.at_most), ("least", self.at_least)].into_iter();
         let judged = bounds.filter_map(|(word, bound)| Some((word, bound?))).map(|(word, bound)| {
-            let times = if self.misses() { format!(", {:.1} times that", self.value / bound) } else { String::new() };
+            let times = if self.misses() { format!(", {:.1} x target", self.value / bound) } else { String::new() };
             format!("   {verdict}: at {word} {bound:.2}{times}")
         });
         judged.collect()
@@ -186,14 +186,14 @@ mod tests {
         report.milliseconds("absent", Duration::from_millis(2)).over(4.0).at_most(2.0);
         report.figure("loaded", 9e9, "MB/s");
         let text = report.text();
-        assert!(text.contains("6.00 ms   MISS: at most 3.00, 2.0 times that"), "{text}");
+        assert!(text.contains("6.00 ms   MISS: at most 3.00, 2.0 x target"), "{text}");
         assert!(text.contains("2.00 ms   0.50 x baseline   PASS: at most 2.00"), "{text}");
         assert!(text.contains("1 of 2 targets met"), "{text}");
         assert_eq!((report.misses(), report.is_right()), (1, true));
         report.figure("decoding", 250.0, "MB/s").at_least(500.0);
         report.figure("searching", 500.0, "MB/s").at_least(500.0);
         let text = report.text();
-        assert!(text.contains("250.00 MB/s   MISS: at least 500.00, 0.5 times that"), "{text}");
+        assert!(text.contains("250.00 MB/s   MISS: at least 500.00, 0.5 x target"), "{text}");
         assert!(text.contains("2 of 4 targets met"), "{text}");
         report.wrong("needle: 2 records".to_owned());
         assert!(!report.is_right() && report.text().ends_with("WRONG: needle: 2 records\n"));

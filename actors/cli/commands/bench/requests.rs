@@ -47,9 +47,11 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Report> {
-    let data =
-        format!("short lines of {STREAMS} streams, {} in a request of JSON, for {} s", args.records, args.seconds);
-    let mut report = Report::new(format!("requests, one node, {} connections", args.connections), data);
+    let data = format!(
+        "JSON pushes of short lines to {STREAMS} streams, {} per request, for {} s",
+        args.records, args.seconds
+    );
+    let mut report = Report::new(format!("Small requests: 1 node, {} connections", args.connections), data);
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(ATTEMPT);
     let settings = format!("memory_bytes = \"{}MiB\"\n", args.memory);
@@ -75,24 +77,24 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     let baseline = send(bare, args.connections, args.records, BASELINE).await?;
     answering.abort();
 
-    let rate = report.figure_over("requests stored in a second", sent.rate(), "", baseline.rate());
+    let rate = report.figure_over("throughput", sent.rate(), "requests/s", baseline.rate());
     if args.records == 1 {
         rate.at_least(RATE_AT_LEAST);
     }
-    report.figure("baseline: a socket that answers and does nothing", baseline.rate(), "");
-    let each = report.figure("processor time of the node for each", cost.as_secs_f64() * 1e6 / sent.count as f64, "us");
+    report.figure("baseline: throughput of a server that discards requests", baseline.rate(), "requests/s");
+    let each = report.figure("CPU time of the node per request", cost.as_secs_f64() * 1e6 / sent.count as f64, "us");
     if args.records == 1 {
         each.at_most(COST_AT_MOST);
     }
-    report.milliseconds("latency, p50", quantile(&sent.latencies, 0.5));
-    report.milliseconds("latency, p99", quantile(&sent.latencies, 0.99));
-    report.figure("requests that were not stored", sent.refused as f64, "");
+    report.milliseconds("request latency, p50", quantile(&sent.latencies, 0.5));
+    report.milliseconds("request latency, p99", quantile(&sent.latencies, 0.99));
+    report.figure("rejected requests", sent.refused as f64, "");
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    report.figure("most memory of the node", mib(peak), "MiB").at_most(args.memory as f64);
+    report.figure("peak memory of the node", mib(peak), "MiB").at_most(args.memory as f64);
     for (name, part) in [("first", 0), ("second", 1), ("third", 2), ("last", 3)] {
         let quarter = resident.len() / 4;
         let most = resident.iter().skip(part * quarter).take(quarter.max(1)).max().copied().unwrap_or(0);
-        report.figure(&format!("most memory in the {name} quarter of the time"), mib(most), "MiB");
+        report.figure(&format!("peak memory in the {name} quarter of the run"), mib(most), "MiB");
     }
     Ok(report)
 }

@@ -27,9 +27,9 @@ struct Spelling {
 
 /// The first variant is the baseline for the others.
 const SPELLINGS: [Spelling; 3] = [
-    Spelling { name: "compact", around: "", blank: "" },
+    Spelling { name: "with compact JSON", around: "", blank: "" },
     Spelling { name: "with escaped quotes", around: "\"", blank: "" },
-    Spelling { name: "with escaped quotes and blanks", around: "\"", blank: " " },
+    Spelling { name: "with escaped quotes and spaces", around: "\"", blank: " " },
 ];
 
 impl Spelling {
@@ -75,7 +75,7 @@ pub(super) async fn measure(
         let (name, selector) = (spelling.name, spelling.selector());
         let query = format!("sum(count_over_time({selector} | json j_status=\"status\" | j_status >= 500 [24h]))");
         let question = Question { name, query, instant: true, expected: Expected::Sum(failed), at_most: None };
-        let name = format!("JSON in one stream, {name}");
+        let name = format!("latency of the `JSON` query on one stream, {name}");
         match asked.median(&question).await {
             Ok((median, _)) => {
                 let baseline = first.get_or_insert(median).as_secs_f64() * 1e3;

@@ -107,11 +107,11 @@ impl Records {
         let per_minute = format!("sum by (service)(count_over_time({all}[1m]))");
         let stream_count = Expected::Sum(self.of_stream(stream));
         vec![
-            of("count of all", count(all), true, Expected::Sum(self.sent)),
-            of("count of one stream", count(&labels(stream)), true, stream_count),
-            of("count of one service", count(r#"{service="service-3"}"#), true, Expected::Sum(self.of_service(3))),
-            of("minute", per_minute, false, Expected::Sum(self.sent)),
-            of("needle", format!("{all} |= `req-{number:012}`"), false, Expected::Records(1)),
+            of("count all records", count(all), true, Expected::Sum(self.sent)),
+            of("count one stream", count(&labels(stream)), true, stream_count),
+            of("count one service", count(r#"{service="service-3"}"#), true, Expected::Sum(self.of_service(3))),
+            of("count by service and minute", per_minute, false, Expected::Sum(self.sent)),
+            of("find one ID", format!("{all} |= `req-{number:012}`"), false, Expected::Records(1)),
         ]
     }
 
@@ -156,16 +156,24 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     quiet(&cluster).await?;
     let Held { segments, segment_bytes, .. } = Held::by(&client, &cluster.nodes[0].url).await?;
     let Records { sent, line_bytes, .. } = records;
-    let data = format!("{sent} records of {} streams, {line_bytes} bytes of lines", args.streams);
-    let mut report = Report::new(format!("streams, 1 node, {SHARDS} shards"), data);
-    report.figure("segments when it is asked", segments as f64, "").at_least(args.segments as f64);
-    report.figure("  their bytes", segment_bytes as f64 / 1e6, "MB");
-    report.figure("most memory of the node, while it was filled", filling as f64 / 1e6, "MB");
-    report.figure("memory of the node, started anew", cluster.nodes[0].resident_bytes()?.0 as f64 / 1e6, "MB");
+    let data = format!("{sent} records in {} streams, {line_bytes} bytes uncompressed", args.streams);
+    let mut report = Report::new(format!("Many streams: 1 node, {SHARDS} shards"), data);
+    report.figure("number of segments at query time", segments as f64, "").at_least(args.segments as f64);
+    report.figure("total size of the segments", segment_bytes as f64 / 1e6, "MB");
+    report.figure("peak memory of the node during the initial ingest", filling as f64 / 1e6, "MB");
+    report.figure(
+        "resident memory of the node after a restart",
+        cluster.nodes[0].resident_bytes()?.0 as f64 / 1e6,
+        "MB",
+    );
     ask(&mut report, &records, &Asked { client: &client, node: &cluster.nodes[0], end, span: SPAN }, clock).await?;
     push(&mut report, &mut records, args.bytes, &cluster, &client, clock).await?;
     report
-        .figure("most memory of the node since", cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6, "MB")
+        .figure(
+            "peak memory of the node during queries and ingest after the restart",
+            cluster.nodes[0].resident_bytes()?.1 as f64 / 1e6,
+            "MB",
+        )
         .at_most(MEMORY_AT_MOST);
     Ok(report)
 }
@@ -191,7 +199,7 @@ async fn ask(report: &mut Report, records: &Records, asked: &Asked<'_>, clock: C
         clock.phase(question.name)?;
         match asked.median(&question).await {
             Ok((median, _)) => {
-                report.milliseconds(&format!("{}, 24h", question.name), median);
+                report.milliseconds(&format!("query latency over 24h: {}", question.name), median);
             }
             Err(error) => report.wrong(format!("{}: {}: {error:#}", question.name, question.query)),
         }
@@ -214,10 +222,10 @@ async fn push(
     let loading = ingest::load(cluster, client, ingest::bar(bytes), pushes, WRITERS);
     let loaded = timeout_at(clock.until, loading).await.context("pushing timed out")??;
     let rate = loaded.line_bytes as f64 / 1e6 / loaded.took.as_secs_f64();
-    report.figure("pushes to all streams", rate, "MB/s of raw lines");
+    report.figure("ingest throughput across all streams", rate, "MB/s uncompressed");
     let mut latencies = loaded.latencies;
     latencies.sort_unstable();
-    report.milliseconds("  latency of a push, p99", quantile(&latencies, 0.99));
+    report.milliseconds("push latency, p99", quantile(&latencies, 0.99));
     Ok(())
 }
 

@@ -51,11 +51,12 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args) -> Result<Report> {
     let Args { nodes, tenants, rate, seconds, rounds, .. } = args;
     let data = format!(
-        "{tenants} tenants, {} short lines of JSON every {} ms; one sends {TIMES} times its {rate} bytes a second",
+        "{tenants} tenants each push {} short lines as JSON every {} ms; a noisy tenant sends {TIMES} times its limit of {rate} bytes/s",
         RECORDS.0,
         EVERY.as_millis()
     );
-    let mut report = Report::new(format!("tenants, {nodes} nodes, {rounds} times {seconds} s each"), data);
+    let mut report =
+        Report::new(format!("Tenant isolation: {nodes} nodes, {rounds} rounds, {seconds} s per phase"), data);
     let scratch = Scratch::make(&args.common)?;
     let client = Client::new(ATTEMPT);
     let cluster = start(&scratch, *nodes, 16, &client).await?;
@@ -77,16 +78,19 @@ pub(super) async fn run(args: &Args) -> Result<Report> {
     beside.took.sort_unstable();
     for (name, of) in [("p50", 0.5), ("p99", 0.99)] {
         let without = quantile(&alone.took, of);
-        report.milliseconds(&format!("baseline: the others alone, {name}"), without);
-        let figure = report.milliseconds(&format!("the others beside it, {name}"), quantile(&beside.took, of));
+        report.milliseconds(&format!("baseline: push latency without the noisy tenant, {name}"), without);
+        let figure = report.milliseconds(
+            &format!("push latency of the other tenants while the noisy tenant sends, {name}"),
+            quantile(&beside.took, of),
+        );
         figure.over(without.as_secs_f64() * 1e3);
         if of > 0.9 {
             figure.at_most(SLOWER_AT_MOST * without.as_secs_f64() * 1e3);
         }
     }
-    report.figure("requests of the others that were refused", (alone.refused + beside.refused) as f64, "").at_most(0.0);
+    report.figure("rejected requests of the other tenants", (alone.refused + beside.refused) as f64, "").at_most(0.0);
     let sent = greedy.took.len() as f64 + greedy.refused as f64;
-    report.figure("requests of the one that sends too much, refused", greedy.refused as f64 / sent * 100.0, "%");
+    report.figure("rejected requests of the noisy tenant", greedy.refused as f64 / sent * 100.0, "%");
     Ok(report)
 }
 

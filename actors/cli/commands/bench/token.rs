@@ -36,15 +36,18 @@ pub(super) fn run(args: &Args) -> Result<Report> {
     let is_known = |secret: &String| access.identify(&secrets::hash(secret), now()).is_ok();
     ensure!(shown.iter().all(is_known), "an issued token was not recognized");
 
-    let mut report = Report::new("tokens, 1 core", format!("{} tokens of two roles and one tenant", args.tokens));
+    let mut report = Report::new(
+        "Token verification: 1 core",
+        format!("{} tokens, each with two roles and one tenant", args.tokens),
+    );
     let hashed = quickest(&shown, |secret| {
         black_box(secrets::hash(secret));
     });
     let checked = quickest(&shown, |secret| {
         black_box(is_known(secret));
     });
-    report.figure("baseline: SHA-256 of the token alone", hashed, "us");
-    report.figure_over("a token checked", checked, "us", hashed).at_most(CHECK_AT_MOST);
+    report.figure("baseline: time to hash a token with SHA-256", hashed, "us");
+    report.figure_over("time to verify a token", checked, "us", hashed).at_most(CHECK_AT_MOST);
     Ok(report)
 }
 

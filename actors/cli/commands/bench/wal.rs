@@ -68,15 +68,15 @@ pub(super) fn run(args: &Args) -> Result<Report> {
         rounds[0].payload as f64 / 1e6 / quantile(&times, 0.5).as_secs_f64()
     };
     let data = format!("{ROUNDS} rounds of {} bytes in entries of {} bytes, {SHARDS} shards", args.bytes, args.entry);
-    let mut report = Report::new("wal", data);
+    let mut report = Report::new("Write-ahead log (WAL)", data);
     let baseline = rate(&plain);
-    report.figure_over("committed by the log, median", rate(&logged), "MB/s", baseline);
-    report.figure("baseline: append + fdatasync in 4 MiB groups, median", baseline, "MB/s");
+    report.figure_over("WAL commit throughput, median", rate(&logged), "MB/s", baseline);
+    report.figure("baseline: throughput of appending to a file, with fdatasync every 4 MiB, median", baseline, "MB/s");
     let (payload, written): (u64, u64) =
         (logged.iter().map(|r| r.payload).sum(), logged.iter().map(|r| r.written).sum());
-    report.figure("write amplification", written as f64 / payload as f64, "");
+    report.figure("write amplification: bytes written relative to the payload", written as f64 / payload as f64, "");
     let syncs: u64 = logged.iter().map(|round| round.syncs).sum();
-    report.figure("entries per sync", (payload / args.entry) as f64 / syncs as f64, "");
+    report.figure("WAL entries per sync", (payload / args.entry) as f64 / syncs as f64, "");
     Ok(report)
 }
 
