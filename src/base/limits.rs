@@ -464,6 +464,9 @@ pub const FILE_SYNC_BYTES: u64 = MIB as u64;
 pub const TRANSFER_CHUNKS_IN_FLIGHT: usize = 2;
 /// A node's transfer rate limit while it is storing records: a fifth of a gigabit link. It covers all shards and applies separately to
 /// fetching and serving. Without ingest, transfers delay nothing and are not limited.
+///
+/// Transfers compete with the WAL for the disk. The value was chosen with `millpond bench rehome`, as a rate that keeps the p99 write
+/// latency well below twice its normal value. A lower rate slows re-replication and barely improves latency.
 pub const TRANSFER_BYTES_PER_SECOND: u64 = 24 * MIB as u64;
 /// How long after its last stored record a node counts as idle, which lifts the transfer rate limit.
 pub const TRANSFER_ALONE_AFTER: Duration = Duration::from_secs(1);
