@@ -1,4 +1,4 @@
-//! Backups of a cluster under load, to a folder and to an S3 server, and their way back into clusters of other sizes.
+//! Backs up clusters under load, to a directory and to an S3 server, and restores the backups into clusters of other sizes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,11 +16,11 @@ use tokio::net::TcpListener;
 
 use crate::harness::{Load, MILLPOND, Producers, SOON, World, files, wait_until};
 
-/// Longest line that is taken in.
+/// The longest line that ingest accepts.
 const LINE_BYTES: usize = 256 << 10;
 const BUCKET: &str = "mill-pond";
 
-/// Runs one command of the binary with variables of the environment.
+/// Runs the binary with these environment variables. Also returns stdout and stderr as one string.
 async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output, String) {
     let mut command = tokio::process::Command::new(MILLPOND);
     command.args(arguments).envs(variables.iter().cloned());
@@ -29,7 +29,7 @@ async fn millpond(arguments: &[&str], variables: &[(String, String)]) -> (Output
     (output, text)
 }
 
-/// The same, of a command that must succeed; what it printed.
+/// Runs a command that must succeed, and returns its output.
 async fn done(arguments: &[&str], variables: &[(String, String)]) -> String {
     let (output, text) = millpond(arguments, variables).await;
     assert!(output.status.success(), "{arguments:?}: {text}");
@@ -42,10 +42,10 @@ async fn failed(arguments: &[&str], variables: &[(String, String)]) -> String {
     text
 }
 
-/// A record as it was stored: time, labels, metadata, line.
+/// A stored record: timestamp, labels, metadata and line.
 type Whole = (i64, BTreeMap<String, String>, BTreeMap<String, String>, String);
 
-/// The records of one service, in the order of their offsets.
+/// Returns the records of one service, in offset order within each shard.
 async fn records_of(world: &World, service: &str) -> Vec<Whole> {
     let mut found = Vec::new();
     let url = world.running().remove(0);
@@ -71,7 +71,8 @@ async fn records_of(world: &World, service: &str) -> Vec<Whole> {
     found
 }
 
-/// Stores what intake would judge otherwise a second time: old, out of order, at its limits, with odd metadata.
+/// Stores records that a second pass through ingest could treat differently: old, out of order, at the size limit, or with unusual
+/// metadata.
 async fn store_odd_records(world: &World) {
     let mut stream = StreamBody::new(r#"{service_name="odd",quote="a\"b\\c"}"#);
     for (timestamp, line) in
@@ -91,13 +92,13 @@ fn flip_a_bit(path: &Path) {
     fs::write(path, bytes).unwrap();
 }
 
-/// What was uploaded and what was there already, from the last line of `backup run`: numbers of segments.
+/// Parses the numbers of uploaded and reused segments from the last line of `backup run`.
 fn uploaded_and_reused(text: &str) -> (u64, u64) {
     let number = |after: &str| {
         let rest = text.split(after).nth(1).unwrap_or_else(|| panic!("{text}"));
         rest.split(',').next().unwrap().trim().parse().unwrap_or_else(|error| panic!("{text}: {error}"))
     };
-    (number("; uploaded "), number("; there already "))
+    (number("; uploaded "), number("; reused "))
 }
 
 fn one(folder: &Path, end: &str) -> PathBuf {
@@ -107,7 +108,7 @@ fn one(folder: &Path, end: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_load_is_whole_incremental_and_restored_once_into_one_node_with_other_shards() {
+async fn a_backup_under_load_is_complete_and_incremental_and_restores_once_into_a_different_shard_count() {
     let world = World::start(3, "").await;
     let kept = tempfile::tempdir().unwrap();
     let url = format!("file://{}", kept.path().join("a store").display());
@@ -128,7 +129,7 @@ async fn a_backup_under_load_is_whole_incremental_and_restored_once_into_one_nod
     assert_eq!(uploaded_and_reused(&third).1, uploaded + reused, "{third}");
     let closed = format!("http://{}", std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
     let idle = done(&["backup", "run", &url, "--node", &closed, "--node", &node], &[]).await;
-    assert_eq!(uploaded_and_reused(&idle).0, 0, "nothing was stored since: {idle}");
+    assert_eq!(uploaded_and_reused(&idle).0, 0, "no records were stored since the last backup: {idle}");
 
     let listed = done(&["backup", "list", &url, "--json"], &[]).await;
     let ids: Vec<String> = listed
@@ -137,10 +138,10 @@ async fn a_backup_under_load_is_whole_incremental_and_restored_once_into_one_nod
         .collect();
     assert_eq!(ids.len(), 4, "{listed}");
     for id in &ids {
-        assert!(done(&["backup", "verify", &url, "--backup", id], &[]).await.contains("is whole"));
+        assert!(done(&["backup", "verify", &url, "--backup", id], &[]).await.contains("is intact"));
     }
     let status = done(&["status", "--node", &node], &[]).await;
-    assert!(status.contains("backup") && status.contains("newest of"), "{status}");
+    assert!(status.contains("backup") && status.contains("last succeeded at"), "{status}");
 
     let mut target = World::prepare_single(5);
     target.start_all().await;
@@ -153,20 +154,20 @@ async fn a_backup_under_load_is_whole_incremental_and_restored_once_into_one_nod
     assert_eq!(records_of(&target, "odd").await, odd);
     assert!(done(&restore, &[]).await.contains("nothing to do"));
 
-    // As if it had been killed before it noted anything: everything is sent again.
+    // Simulate a restore that was killed before it saved any progress. It sends every record again.
     let noted = one(&kept.path().join("a store/restores"), ".json");
     let mut progress: serde_json::Value = serde_json::from_slice(&fs::read(&noted).unwrap()).unwrap();
     (progress["done"], progress["finished"]) = (serde_json::json!({}), serde_json::json!(false));
     fs::write(&noted, progress.to_string()).unwrap();
-    assert!(done(&restore, &[]).await.contains("goes on"));
+    assert!(done(&restore, &[]).await.contains("resuming an earlier restore"));
     target.verify(&produced.by_then(acknowledged)).await;
     assert_eq!(records_of(&target, "odd").await, odd);
     let other = failed(&["restore", "--from", &url, "--backup", &ids[0], "--to", &to], &[]).await;
-    assert!(other.contains("holds records already"), "{other}");
+    assert!(other.contains("already has records"), "{other}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_and_a_missing_file_of_a_backup_are_named_and_not_restored() {
+async fn corrupt_and_missing_backup_files_are_reported_and_not_restored() {
     let mut world = World::prepare_single(2);
     world.start_all().await;
     let kept = tempfile::tempdir().unwrap();
@@ -175,10 +176,10 @@ async fn a_flipped_bit_and_a_missing_file_of_a_backup_are_named_and_not_restored
     let nowhere = kept.path().join("nowhere");
     for command in [&["backup", "list"][..], &["backup", "verify"], &["restore", "--to", &node, "--from"]] {
         let none = failed(&[command, &[&format!("{url}/nowhere")]].concat(), &[]).await;
-        assert!(none.contains("there is no such folder") && !nowhere.exists(), "{command:?}: {none}");
+        assert!(none.contains("no such directory") && !nowhere.exists(), "{command:?}: {none}");
     }
-    assert!(failed(&["backup", "verify", &url], &[]).await.contains("there is no backup"));
-    assert!(done(&["backup", "list", &url], &[]).await.contains("there is no backup"));
+    assert!(failed(&["backup", "verify", &url], &[]).await.contains("no backups found"));
+    assert!(done(&["backup", "list", &url], &[]).await.contains("no backups found"));
     let lines: Vec<String> = (0..500).map(|number| format!("line {number}")).collect();
     world.store(1, r#"{service_name="one"}"#, &lines).await;
     done(&["backup", "run", &url, "--node", &node], &[]).await;
@@ -194,7 +195,7 @@ async fn a_flipped_bit_and_a_missing_file_of_a_backup_are_named_and_not_restored
     assert!(failed(&["restore", "--from", &url, "--to", &to], &[]).await.contains("is damaged"));
     fs::remove_file(&segment).unwrap();
     let missing = failed(&["backup", "verify", &url], &[]).await;
-    assert!(missing.contains("has no segments/"), "{missing}");
+    assert!(missing.contains("segments/") && missing.contains(" does not exist in "), "{missing}");
     fs::write(&segment, &whole).unwrap();
     assert!(done(&["backup", "verify", &url], &[]).await.contains("500 records"));
     done(&["restore", "--from", &url, "--to", &to], &[]).await;
@@ -202,20 +203,20 @@ async fn a_flipped_bit_and_a_missing_file_of_a_backup_are_named_and_not_restored
 
     fs::remove_file(&segment).unwrap();
     let again = done(&["backup", "run", &url, "--node", &node], &[]).await;
-    assert_eq!(uploaded_and_reused(&again), (1, 0), "what is lost is uploaded again: {again}");
+    assert_eq!(uploaded_and_reused(&again), (1, 0), "a missing segment must be uploaded again: {again}");
     let manifest = files(&kept.path().join("backups"), ".json").remove(0);
     flip_a_bit(&manifest);
     assert!(failed(&["backup", "list", &url], &[]).await.contains("is damaged"));
 }
 
-/// Adds lines to the cluster file, before the nodes start.
+/// Appends lines to the cluster file. Nodes read them when they start.
 fn with_lines(world: &World, lines: &str) {
     let mut file = fs::OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
     write!(file, "\n{lines}").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_into_a_cluster_that_keeps_records_otherwise_says_so_and_what_to_set() {
+async fn a_restore_into_a_cluster_with_different_retention_fails_and_prints_the_settings_to_use() {
     let mut world = World::prepare_single(2);
     with_lines(&world, "[retention]\nrules = [{ selector = '{service_name=\"secret\"}', age = \"1s\" }]\n");
     world.start_all().await;
@@ -228,9 +229,9 @@ async fn a_restore_into_a_cluster_that_keeps_records_otherwise_says_so_and_what_
     target.start_all().await;
     let to = target.url(1);
     let refused = failed(&["restore", "--from", &url, "--to", &to], &[]).await;
-    assert!(refused.contains(r#"there: {service_name="secret"} shown for 1s"#), "{refused}");
-    assert!(refused.contains("here:  kept for ever"), "{refused}");
-    assert!(records_of(&target, "secret").await.is_empty(), "nothing was stored");
+    assert!(refused.contains(r#"backup:  {service_name="secret"} shown for 1s"#), "{refused}");
+    assert!(refused.contains("cluster: kept forever"), "{refused}");
+    assert!(records_of(&target, "secret").await.is_empty(), "a rejected restore must store nothing");
 
     let (_, to_set) = refused.split_once("\n\n").unwrap();
     target.cluster.node(1).kill().unwrap();
@@ -238,7 +239,7 @@ async fn a_restore_into_a_cluster_that_keeps_records_otherwise_says_so_and_what_
     target.start_all().await;
     done(&["restore", "--from", &url, "--to", &to], &[]).await;
     assert_eq!(records_of(&target, "secret").await, records_of(&world, "secret").await);
-    wait_until("the record is hidden here as well", SOON, || async {
+    wait_until("the restored cluster hides the record too", SOON, || async {
         let shown = target.query(1, r#"{service_name="secret"}"#).await;
         if shown.is_empty() { Ok(()) } else { Err(format!("{shown:?}")) }
     })
@@ -250,7 +251,7 @@ async fn a_restore_into_a_cluster_that_keeps_records_otherwise_says_so_and_what_
     assert_eq!(other.query(1, r#"{service_name="secret"}"#).await, ["hidden soon"]);
 }
 
-/// The file of the only segment of a shard on a node, once the node has it.
+/// Waits until a node has exactly one segment of a shard, and returns its path.
 async fn only_segment(world: &World, id: u64, shard: u32) -> PathBuf {
     let node = world.cluster.nodes.iter().find(|node| node.id == id).unwrap();
     let folder = node.data.join("shards").join(shard.to_string());
@@ -261,14 +262,14 @@ async fn only_segment(world: &World, id: u64, shard: u32) -> PathBuf {
     .await
 }
 
-/// Waits until a node has read its files of a shard through: what is damaged later it finds only when it is read.
+/// Waits for the scrubber's first pass over a shard. After that, the node finds new damage only when it reads the file.
 async fn scrubbed(world: &World, id: u64, shard: u32) {
     let name = format!("shard-{shard}/scrubber");
-    wait_until("the first round of the scrubber is over", SOON, || async {
+    wait_until("the scrubber finishes its first pass", SOON, || async {
         let actors = world.actors(id).await;
         let round =
             actors.iter().find(|actor| actor.name == name).and_then(|actor| actor.details.get("round").cloned());
-        if round.as_ref().is_some_and(|round| round.starts_with("read through")) {
+        if round.as_ref().is_some_and(|round| round.starts_with("verified ")) {
             Ok(())
         } else {
             Err(format!("{round:?}"))
@@ -278,7 +279,7 @@ async fn scrubbed(world: &World, id: u64, shard: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_segment_that_is_damaged_at_its_leader_is_read_from_another_replica_and_repaired() {
+async fn a_segment_damaged_on_the_leader_is_backed_up_from_another_replica_and_repaired() {
     let world = World::start(3, "").await;
     let kept = tempfile::tempdir().unwrap();
     let url = |name: &str| format!("file://{}", kept.path().join(name).display());
@@ -307,16 +308,16 @@ async fn a_segment_that_is_damaged_at_its_leader_is_read_from_another_replica_an
         } else {
             fs::OpenOptions::new().write(true).open(&file).unwrap().set_len(100).unwrap();
         }
-        // One is read by the node that leads, the other by one that does not.
+        // The first backup runs on the shard's leader, the second on a follower.
         let asked = if at == 0 { leader } else { leader % 3 + 1 };
         let name = format!("after {at}");
         let made = done(&["backup", "run", &url(&name), "--node", &world.url(asked)], &[]).await;
-        assert!(made.contains("; 1 of them from other replicas"), "{made}");
-        assert!(done(&["backup", "verify", &url(&name)], &[]).await.contains("is whole"));
+        assert!(made.contains("; 1 read from other replicas"), "{made}");
+        assert!(done(&["backup", "verify", &url(&name)], &[]).await.contains("is intact"));
         harmed.push((file, whole));
     }
     for (file, whole) in harmed {
-        wait_until("the segment is repaired at its leader", SOON, || async {
+        wait_until("the leader's segment is repaired", SOON, || async {
             if fs::read(&file).unwrap() == whole { Ok(()) } else { Err(file.display().to_string()) }
         })
         .await;
@@ -324,7 +325,7 @@ async fn a_segment_that_is_damaged_at_its_leader_is_read_from_another_replica_an
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_segment_without_another_replica_fails_the_backup_by_name() {
+async fn a_damaged_segment_without_another_replica_fails_the_backup_with_its_offsets() {
     let mut world = World::prepare_single(1);
     world.start_all().await;
     let kept = tempfile::tempdir().unwrap();
@@ -335,11 +336,11 @@ async fn a_damaged_segment_without_another_replica_fails_the_backup_by_name() {
     scrubbed(&world, 1, 0).await;
     flip_a_bit(&only_segment(&world, 1, 0).await);
     let said = failed(&["backup", "run", &url("after"), "--node", &node], &[]).await;
-    assert!(said.contains("shard-0 cannot be backed up: offsets 0 to 1 on node 1"), "{said}");
-    assert!(said.contains("no other node holds a copy"), "{said}");
+    assert!(said.contains("cannot back up shard-0: offsets 0 to 1 on node 1"), "{said}");
+    assert!(said.contains("no other node has a replica"), "{said}");
 }
 
-/// Serves S3 from a folder, as long as the test runs; the variables that name it.
+/// Serves a directory over S3 until the test ends. Returns the environment variables that point to the server.
 async fn s3_server(folder: &Path) -> Vec<(String, String)> {
     fs::create_dir(folder.join(BUCKET)).unwrap();
     let mut service = S3ServiceBuilder::new(s3s_fs::FileSystem::new(folder).unwrap());
@@ -364,7 +365,7 @@ async fn s3_server(folder: &Path) -> Vec<(String, String)> {
     variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
-/// Lines that no encoder makes much smaller.
+/// Returns pseudo-random lines that barely compress.
 fn noise(lines: usize, bytes: usize) -> Vec<String> {
     let mut state = 7_u64;
     let mut letter = || {
@@ -375,17 +376,17 @@ fn noise(lines: usize, bytes: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_takes_a_backup_in_parts_and_gives_it_back_to_three_nodes() {
+async fn a_multipart_backup_to_s3_restores_into_three_nodes() {
     let kept = tempfile::tempdir().unwrap();
     let variables = s3_server(kept.path()).await;
     let mut world = World::prepare(3, "");
-    // Only the node that makes the backup has the credentials.
+    // Only the node that runs the backup has the credentials.
     let environment = variables.iter().map(|(name, value)| format!("{name}={value}").into());
     world.cluster.node(1).wrapper = std::iter::once("env".into()).chain(environment).collect();
     world.start_all().await;
     let url = format!("s3://{BUCKET}/some/prefix");
     let node = world.url(1);
-    // Together more than one part of an upload.
+    // Store more than fits in one part of a multipart upload.
     for lines in noise(72, 200 << 10).chunks(24) {
         world.store(1, r#"{service_name="noise"}"#, lines).await;
     }
@@ -399,7 +400,7 @@ async fn a_bucket_takes_a_backup_in_parts_and_gives_it_back_to_three_nodes() {
     let listed = done(&["backup", "list", &url], &variables).await;
     assert!(listed.starts_with("BACKUP") && listed.lines().count() == 3, "{listed}");
     let first = listed.lines().nth(1).unwrap().split(' ').next().unwrap();
-    assert!(done(&["backup", "verify", &url, "--backup", first], &variables).await.contains("is whole"));
+    assert!(done(&["backup", "verify", &url, "--backup", first], &variables).await.contains("is intact"));
 
     let target = World::start(3, "").await;
     done(&["restore", "--from", &url, "--backup", first, "--to", &target.url(3)], &variables).await;
@@ -408,7 +409,7 @@ async fn a_bucket_takes_a_backup_in_parts_and_gives_it_back_to_three_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schedule_makes_backups_keeps_the_newest_and_goes_on_with_the_next_leader() {
+async fn scheduled_backups_keep_the_newest_and_continue_after_a_leader_change() {
     let kept = tempfile::tempdir().unwrap();
     let mut world = World::prepare(3, "");
     let mut cluster = fs::OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
@@ -418,7 +419,7 @@ async fn a_schedule_makes_backups_keeps_the_newest_and_goes_on_with_the_next_lea
     world.store(1, r#"{service_name="one"}"#, &["kept".to_owned()]).await;
     let retired = |least: usize| {
         let folder = kept.path().to_owned();
-        wait_until("old backups are given up", SOON, move || {
+        wait_until("old backups are retired", SOON, move || {
             let (live, retired) = (files(&folder.join("backups"), ".json"), files(&folder.join("retired"), ".json"));
             let seen = format!("{} live, {} retired", live.len(), retired.len());
             async move { if retired.len() >= least && live.len() <= 3 { Ok(()) } else { Err(seen) } }
@@ -429,17 +430,17 @@ async fn a_schedule_makes_backups_keeps_the_newest_and_goes_on_with_the_next_lea
     for id in 1..=3 {
         let metrics = world.get(id, "/metrics").await.text();
         if metrics.lines().any(|line| line.starts_with("millpond_backup_last_success_seconds ")) {
-            assert_eq!(leader.replace(id), None, "one node makes the backups");
+            assert_eq!(leader.replace(id), None, "only one node may run the backups");
         }
     }
-    let leader = leader.expect("a node says when the last backup began");
+    let leader = leader.expect("a node reports the time of the last backup");
     let status = done(&["status", "--node", &world.url(leader)], &[]).await;
     assert!(status.contains("scheduled to file://"), "{status}");
     world.cluster.node(leader).kill().unwrap();
-    // One of them may be the work of the node that was killed.
+    // Wait for two more, because the killed node may have retired one.
     retired(files(&kept.path().join("retired"), ".json").len() + 2).await;
     let url = format!("file://{}", kept.path().display());
-    assert!(done(&["backup", "verify", &url], &[]).await.contains("is whole: 1 segment, 1 record"));
+    assert!(done(&["backup", "verify", &url], &[]).await.contains("is intact: 1 segment, 1 record"));
 }
 
 /// Runs a command against a secured node with its admin certificate, or with a token. Returns whether it succeeded, and its output.
@@ -491,13 +492,13 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     as_admin(&new, &["tenant", "set", "acme", "--retention", "1d"]).await;
     audited(&new, "/api/v1/tenants").await;
     let (succeeded, said) = secured(&new, "", &restore(&[])).await;
-    assert!(!succeeded && said.contains("another retention here than in the backup: acme"), "{said}");
+    assert!(!succeeded && said.contains("a different retention in this cluster than in the backup: acme"), "{said}");
     as_admin(&new, &["tenant", "clear", "acme"]).await;
     let (succeeded, said) = secured(&new, &bound, &restore(&["--tokens"])).await;
-    assert!(!succeeded && said.contains("403"), "an admin of one tenant may not restore: {said}");
+    assert!(!succeeded && said.contains("403"), "an admin of one tenant must not restore: {said}");
 
     let said = as_admin(&new, &restore(&[])).await;
-    assert!(said.contains("limits of 1 tenant: acme") && said.contains("left out: 2 tokens (reader, taken)"), "{said}");
+    assert!(said.contains("limits of 1 tenant: acme") && said.contains("skipped 2 tokens (reader, taken)"), "{said}");
     assert_eq!(as_admin(&new, &["tenant", "list"]).await, as_admin(&old, &["tenant", "list"]).await);
     let query = ["query", r#"{app="shop"}"#, "--raw", "--tenant", "acme"];
     let found = as_admin(&new, &query).await;
@@ -505,24 +506,24 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     assert!(!secured(&new, &reader, &query).await.0);
 
     let said = as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(said.contains("restored 1 token: reader") && said.contains("left out: the token taken"), "{said}");
+    assert!(said.contains("restored 1 token: reader") && said.contains("skipped token taken"), "{said}");
     assert!(secured(&new, &reader, &query).await.1.contains("recent"));
     assert!(!secured(&new, &namesake, &query).await.0);
     as_admin(&new, &["token", "revoke", "reader"]).await;
     as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(!secured(&new, &reader, &query).await.0, "a repeated restore does not undo a revocation");
+    assert!(!secured(&new, &reader, &query).await.0, "a repeated restore must not undo a revocation");
     for words in
-        [": it begins", "limits are set for acme", "records are stored", "valid again: reader", "/api/v1/restore"]
+        [": started", "set limits for acme", ": stored all ", "restored tokens: reader", "/api/v1/restore"]
     {
         audited(&new, words).await;
     }
 
-    // The same backup as an earlier build would have written it.
+    // Rewrite the manifest as an earlier build would have written it.
     let file = one(&old.folder.path().join("backups/backups"), ".json");
     let manifest = Manifest::decode(file.file_stem().unwrap().to_str().unwrap(), &fs::read(&file).unwrap()).unwrap();
     fs::write(&file, manifest.encode()).unwrap();
     let said = as_admin(&new, &restore(&["--tokens"])).await;
-    assert!(said.contains("saved no tokens and no limits of tenants"), "{said}");
+    assert!(said.contains("did not save tokens or tenant limits"), "{said}");
     let (succeeded, said) = secured(&old, "", &["restore", "--from", &url, "--to", &old.url(1)]).await;
-    assert!(!succeeded && said.contains("holds records already"), "{said}");
+    assert!(!succeeded && said.contains("already has records"), "{said}");
 }

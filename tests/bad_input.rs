@@ -1,4 +1,4 @@
-//! Malformed, oversized and slow input, over raw sockets: each gets the status it deserves, and the node goes on.
+//! Malformed, oversized and slow requests, some over raw sockets. Each gets the right status, and the node keeps serving.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -19,15 +19,15 @@ const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/x-protobuf";
 const NDJSON: &str = "application/x-ndjson";
 
-/// Sends bytes as they are and reads until the node closes; everything it said.
+/// Sends raw bytes, and returns everything that the node sends before it closes the connection.
 async fn raw(world: &World, bytes: &[u8], within: Duration) -> String {
     let address = world.url(1).replace("http://", "");
     let mut socket = TcpStream::connect(address).await.unwrap();
-    // The node may answer and close before it has read everything.
+    // The node may respond and close the connection before it has read the whole request.
     let _ = socket.write_all(bytes).await;
     let mut answer = Vec::new();
     let read = timeout(within, socket.read_to_end(&mut answer)).await;
-    assert!(read.is_ok(), "closed within {within:?}; got {:?}", String::from_utf8_lossy(&answer));
+    assert!(read.is_ok(), "the connection was not closed within {within:?}; got {:?}", String::from_utf8_lossy(&answer));
     String::from_utf8_lossy(&answer).into_owned()
 }
 
@@ -52,7 +52,7 @@ fn json_push(line: &str, timestamp: i64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn malformed_bodies_are_400_and_name_nothing_as_stored() {
+async fn malformed_bodies_get_400_and_store_nothing() {
     let world = World::start(1, "").await;
     let deep = format!("{}1{}", "[".repeat(100_000), "]".repeat(100_000));
     let cases: [(&str, &str, &str, Bytes); 9] = [
@@ -73,13 +73,13 @@ async fn malformed_bodies_are_400_and_name_nothing_as_stored() {
         }
         let answer = world.post_with(1, PUSH, &headers, body).await;
         expect(name, &answer, 400);
-        assert!(!answer.text().is_empty(), "{name}: it says what is wrong");
+        assert!(!answer.text().is_empty(), "{name}: the response must explain the error");
     }
     assert_eq!(world.query(1, r#"{service_name=~".+"}"#).await, Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_that_are_too_big_are_413_as_sent_and_when_inflated() {
+async fn oversized_bodies_get_413_before_and_after_decompression() {
     let world = World::start(1, "").await;
     let head = format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: {JSON}\r\nconnection: close\r\n");
     let declared =
@@ -101,14 +101,14 @@ async fn bodies_that_are_too_big_are_413_as_sent_and_when_inflated() {
     let bomb = zstd::encode_all(&vec![b' '; 80 << 20][..], 3).unwrap();
     let headers = [("content-type", JSON), ("content-encoding", "zstd")];
     expect("zstd bomb", &world.post_with(1, PUSH, &headers, bomb).await, 413);
-    // A snappy block that promises more than is allowed, and holds nothing.
+    // A Snappy block that declares a length over the limit and has no data.
     let promise = [0xff, 0xff, 0xff, 0xff, 0x0f];
     let status = world.post(1, PUSH, PROTOBUF, promise.to_vec()).await.status;
     assert!([StatusCode::PAYLOAD_TOO_LARGE, StatusCode::BAD_REQUEST].contains(&status), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_are_no_good_by_their_head_are_told_so() {
+async fn invalid_request_lines_and_headers_get_the_right_status() {
     let world = World::start(1, "").await;
     let body = json_push("x", now());
     expect("unknown path", &world.get(1, "/loki/api/v2/nothing").await, 404);
@@ -129,7 +129,8 @@ async fn requests_that_are_no_good_by_their_head_are_told_so() {
     assert!(world.get(1, "/ready").await.status.is_success());
 }
 
-/// Asks twice over one connection, with as long between as headers may take, and hears nothing that it did not ask for.
+/// Sends two requests over one connection, and idles past the header timeout after each. The node must neither send anything nor close the
+/// connection meanwhile.
 async fn ask_twice(world: &World) {
     let mut socket = TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap();
     let mut answer = vec![0; 4_096];
@@ -143,7 +144,7 @@ async fn ask_twice(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_headers_and_slow_bodies_are_408_and_closed_and_idle_connections_are_kept() {
+async fn slow_headers_and_bodies_get_408_but_idle_connections_stay_open() {
     let world = World::start(1, "").await;
     let began = Instant::now();
     let body =
@@ -159,7 +160,7 @@ async fn slow_headers_and_slow_bodies_are_408_and_closed_and_idle_connections_ar
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_that_is_partly_invalid_stores_the_rest_and_names_it() {
+async fn a_partly_invalid_push_gets_400_and_stores_the_valid_records() {
     let world = World::start(1, "").await;
     let mut stream = StreamBody::new(r#"{service_name="partly"}"#);
     stream.push(now(), "good before", []);
@@ -178,7 +179,7 @@ async fn a_push_that_is_partly_invalid_stores_the_rest_and_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_native_batch_is_stored_whole_or_not_at_all_unless_asked() {
+async fn a_native_batch_is_atomic_unless_partial_is_set() {
     let world = World::start(1, "").await;
     let line =
         |text: &str| format!(r#"{{"timestamp":{},"line":"{text}","labels":{{"service_name":"native"}}}}"#, now());
@@ -194,7 +195,7 @@ async fn a_native_batch_is_stored_whole_or_not_at_all_unless_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_stored_once_and_refused_with_another_body() {
+async fn an_idempotency_key_deduplicates_retries_and_rejects_a_different_body() {
     let world = World::start(1, "").await;
     let body = |text: &str| {
         format!(r#"{{"timestamp":5,"line":"{text}","labels":{{"service_name":"keyed"}}}}"#)
@@ -208,7 +209,7 @@ async fn a_key_is_stored_once_and_refused_with_another_body() {
     }
     expect("another body", &world.post_with(1, RECORDS, &headers, other).await, 422);
     assert_eq!(world.query(1, r#"{service_name="keyed"}"#).await, ["one"]);
-    // The same push, whole, is a retry; a line that repeats within one is not.
+    // An identical push is a retry, but a repeated line within one push is not.
     let mut stream = StreamBody::new(r#"{service_name="again"}"#);
     stream.push(now(), "repeated", []);
     stream.push(now(), "repeated", []);
@@ -220,7 +221,7 @@ async fn a_key_is_stored_once_and_refused_with_another_body() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queries_that_cannot_be_answered_are_400_and_say_why() {
+async fn invalid_queries_get_400_with_an_explanation() {
     let world = World::start(1, "").await;
     let query = |query: &str, rest: &str| format!("/loki/api/v1/query_range?query={query}{rest}");
     let cases = [
@@ -230,7 +231,7 @@ async fn queries_that_cannot_be_answered_are_400_and_say_why() {
         ("limit", query("%7Ba%3D%22b%22%7D", "&limit=5001")),
         ("points", query("rate%28%7Ba%3D%22b%22%7D%5B1m%5D%29", "&start=0&end=1000000&step=1s")),
         ("range", query("%7Ba%3D%22b%22%7D", "&start=2000&end=1000")),
-        ("a log query at one moment", "/loki/api/v1/query?query=%7Ba%3D%22b%22%7D".to_owned()),
+        ("a log query at one moment", "an instant log query".to_owned()),
         ("too long", query(&"x".repeat(17 << 10), "")),
     ];
     for (name, path) in cases {
@@ -244,12 +245,12 @@ async fn queries_that_cannot_be_answered_are_400_and_say_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_answers_503_within_two_seconds_and_stores_nothing_twice() {
+async fn a_minority_returns_503_within_two_seconds_and_retries_store_no_duplicates() {
     let mut world = World::start(3, "").await;
     world.store(1, r#"{service_name="minority"}"#, &["before".to_owned()]).await;
     world.cluster.node(2).kill().unwrap();
     world.cluster.node(3).kill().unwrap();
-    // Until the leader has noticed, the outcome is unknown; then it is refused at once.
+    // The outcome of a write is unknown until the leader notices the lost quorum. After that, writes are rejected immediately.
     let body = json_push("maybe", now());
     crate::harness::wait_until("503 within 2 s", Duration::from_secs(30), || async {
         let began = Instant::now();

@@ -1,4 +1,4 @@
-//! Copies of replicas that are interrupted: one outlives its source, whether that is killed or frozen.
+//! Interrupted snapshot transfers. A transfer resumes from another node if its source is killed or frozen.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use millpond::id::ShardId;
 use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};
 
-/// Heads are sealed while the test runs, so that what comes must copy segments.
+/// Seals heads during the test, so that a new replica must fetch segments.
 const SEAL_EARLY: &str = "fault_injection = true\n[limits]\nhead_age_max = \"2s\"\n";
-/// Bytes of the segments of one shard at which a copy takes long enough to be interrupted.
+/// The segment bytes per shard that make a transfer last long enough to interrupt it.
 const WORTH_A_COPY: u64 = 20 << 20;
-/// Longer than a head waits to be sealed, and a merge for its turn.
+/// Longer than the delays before a head is sealed and a compaction starts.
 const AT_REST: Duration = Duration::from_secs(4);
-/// Time to store as much, on a busy machine.
+/// The timeout for storing the test data on a busy host.
 const FILLED_WITHIN: Duration = Duration::from_secs(180);
 
-/// A copy at one moment.
+/// The progress of a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Copying {
     bytes: u64,
@@ -25,7 +25,7 @@ struct Copying {
     source: u64,
 }
 
-/// Reads `1 of 3 files, 262144 of 9000000 bytes, node 2`.
+/// Parses `1 of 3 files, 262144 of 9000000 bytes, node 2`.
 fn copying(detail: &str) -> Option<Copying> {
     let (_, rest) = detail.split_once(" files, ")?;
     let (bytes, rest) = rest.split_once(" of ")?;
@@ -34,14 +34,14 @@ fn copying(detail: &str) -> Option<Copying> {
 }
 
 impl World {
-    /// What a node shows of the copy of a shard.
+    /// Returns the transfer status that a node's fetcher shows for a shard.
     async fn copy_detail(&self, id: u64, shard: u32) -> String {
         let name = format!("{}/fetcher", ShardId(shard));
         let fetcher = self.actors(id).await.into_iter().find(|actor| actor.name == name);
         fetcher.and_then(|fetcher| fetcher.details.get("copy").cloned()).unwrap_or_default()
     }
 
-    /// Waits until some replica of each of two shards has so many bytes.
+    /// Waits until each of the two shards has a replica with at least `least` bytes.
     async fn shards_have(&self, what: &str, least: u64, bytes_of: impl Fn(&ReplicaStatus) -> u64) {
         let bytes_of = &bytes_of;
         wait_until(what, FILLED_WITHIN, || async move {
@@ -59,10 +59,11 @@ impl World {
         .await;
     }
 
-    /// Waits until the replicas of each shard hold the same segments, and have for a while: what is merged meanwhile is copied anew.
+    /// Waits until the replicas of each shard have had the same segments for [`AT_REST`]. Segments that are compacted during a transfer
+    /// would be fetched again.
     async fn at_rest(&self) {
         let seen = std::cell::RefCell::new((Instant::now(), Vec::new()));
-        wait_until("nothing is sealed or merged any more", FILLED_WITHIN, || async {
+        wait_until("sealing and compaction have stopped", FILLED_WITHIN, || async {
             let mut held = Vec::new();
             for node in 1..=4 {
                 let body = self.get(node, "/api/v1/replicas").await.body;
@@ -81,12 +82,12 @@ impl World {
         .await;
     }
 
-    /// Asks for a move of a shard to the one node that does not have it, and waits until its copy is half way.
+    /// Moves a replica of a shard to the only node without one, and waits until the transfer is in progress.
     async fn half_way(&self, shard: u32) -> (u64, Copying) {
         let view = self.led_shards().await.into_iter().find(|view| view.shard == shard).unwrap();
         let homes: BTreeSet<u64> = view.replicas.iter().map(|replica| replica.node).collect();
         let to = (1..=4).find(|node| !homes.contains(node)).unwrap();
-        // Not the leader: it is the first that is asked for a copy.
+        // Do not move the leader's replica, because the leader is the first source that the transfer tries.
         let from = *homes.iter().find(|node| Some(**node) != view.leader).unwrap();
         let (number, from, to_word) = (shard.to_string(), from.to_string(), to.to_string());
         let node = self.running().remove(0);
@@ -97,14 +98,14 @@ impl World {
         loop {
             let detail = self.copy_detail(to, shard).await;
             if let Some(copying) = copying(&detail).filter(|copying| copying.bytes > 0) {
-                assert!(copying.bytes < copying.total, "the copy is seen under way: {copying:?}");
+                assert!(copying.bytes < copying.total, "the transfer must still be in progress: {copying:?}");
                 return (to, copying);
             }
-            assert!(Instant::now() < deadline && !detail.contains("arrived"), "shard {shard} on node {to}: {detail}");
+            assert!(Instant::now() < deadline && !detail.contains("fetched the snapshot"), "shard {shard} on node {to}: {detail}");
         }
     }
 
-    /// Waits until a copy goes on, or has arrived, from a node other than this one; what was seen of it.
+    /// Waits until a transfer completes after using a source other than `without`. Returns the progress that was observed.
     async fn goes_on(&self, to: u64, shard: u32, without: u64) -> Vec<Copying> {
         let (mut seen, deadline) = (Vec::new(), Instant::now() + SOON);
         loop {
@@ -112,7 +113,7 @@ impl World {
             if let Some(copying) = copying(&detail).filter(|copying| Some(copying) != seen.last()) {
                 seen.push(copying);
             }
-            if detail.starts_with("arrived") && seen.iter().any(|copying| copying.source != without) {
+            if detail.starts_with("fetched the snapshot") && seen.iter().any(|copying| copying.source != without) {
                 return seen;
             }
             assert!(Instant::now() < deadline, "shard {shard} on node {to}: {detail}; seen: {seen:?}");
@@ -120,9 +121,9 @@ impl World {
         }
     }
 
-    /// Waits until a shard's replica on a node votes.
+    /// Waits until the replica of a shard on node `on` is a voter.
     async fn at_home(&self, ask: u64, shard: u32, on: u64) {
-        wait_until("the replica is at home", SOON, || async {
+        wait_until("the replica has moved", SOON, || async {
             let views = millpond_actors::testbed::observe::shards(&self.client, &self.url(ask)).await;
             let views = views.map_err(|error| error.to_string())?;
             let view = views.into_iter().find(|view| view.shard == shard).ok_or("no such shard")?;
@@ -135,16 +136,16 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_whose_source_is_killed_or_frozen_goes_on_from_another_node() {
+async fn a_transfer_resumes_from_another_node_if_its_source_is_killed_or_frozen() {
     let mut world = World::prepare_shards(4, 2, SEAL_EARLY, "rebalance = false\n");
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::bulk());
-    // No more than that: all of it is read back at the end.
+    // Store no more than necessary, because all of it is read back at the end.
     let stored = |standing: &ReplicaStatus| standing.segment_bytes + standing.head_bytes;
-    world.shards_have("enough is stored", 2 * WORTH_A_COPY, stored).await;
+    world.shards_have("enough data is stored", 2 * WORTH_A_COPY, stored).await;
     let produced = producers.stop().await;
     let sealed = |standing: &ReplicaStatus| if standing.trimmed.0 > 0 { standing.segment_bytes } else { 0 };
-    world.shards_have("both shards are worth a copy", WORTH_A_COPY, sealed).await;
+    world.shards_have("both shards have enough sealed data", WORTH_A_COPY, sealed).await;
 
     world.at_rest().await;
 
@@ -153,8 +154,8 @@ async fn a_copy_whose_source_is_killed_or_frozen_goes_on_from_another_node() {
     println!("node {} was killed at {copying:?}", copying.source);
     let seen = world.goes_on(to, 0, copying.source).await;
     let other = seen.iter().find(|later| later.source != copying.source).unwrap();
-    println!("it went on: {other:?}");
-    assert!(other.bytes >= copying.bytes, "what was copied is not copied again: {copying:?}, then {other:?}");
+    println!("the transfer resumed: {other:?}");
+    assert!(other.bytes >= copying.bytes, "the transfer must keep its progress: {copying:?}, then {other:?}");
     world.at_home(to, 0, to).await;
     world.start_node(copying.source).await;
 
@@ -162,7 +163,7 @@ async fn a_copy_whose_source_is_killed_or_frozen_goes_on_from_another_node() {
     world.cluster.node(copying.source).freeze().unwrap();
     println!("node {} was frozen at {copying:?}", copying.source);
     let seen = world.goes_on(to, 1, copying.source).await;
-    println!("it went on: {:?}", seen.iter().find(|later| later.source != copying.source).unwrap());
+    println!("the transfer resumed: {:?}", seen.iter().find(|later| later.source != copying.source).unwrap());
     world.at_home(to, 1, to).await;
     world.cluster.node(copying.source).thaw().unwrap();
     world.all_homed(to, 3, &(1..=4).collect()).await;

@@ -1,4 +1,4 @@
-//! Actors made to panic on purpose: the tree shows it, nothing acknowledged is lost, and other shards go on.
+//! Injects panics into actors. The supervision tree shows the restart, no acknowledged record is lost, and other shards keep working.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::harness::{Load, Producers, SOON, World, wait_until};
 
-/// Crashes that spend any restart budget.
+/// Enough crashes to exhaust any restart budget.
 const CRASHES_MAX: usize = 100;
-/// The longest that shards other than the crashed one may be without an acknowledgement.
+/// The longest time that the other shards may take to acknowledge a write after a crash.
 const OTHERS_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 async fn crash(world: &World, id: u64, actor: &str) -> bool {
@@ -20,7 +20,7 @@ async fn actor(world: &World, id: u64, name: &str) -> ActorReport {
     world.actors(id).await.into_iter().find(|actor| actor.name == name).unwrap_or_else(|| panic!("no actor {name}"))
 }
 
-/// The first actor of a kind, those of the metadata group left out.
+/// Returns the name of the first actor of a kind, ignoring the metadata group.
 async fn of_kind(world: &World, id: u64, kind: &str) -> String {
     let actors = world.actors(id).await;
     let actors = actors.into_iter().filter(|actor| actor.kind == kind && !actor.name.starts_with("metadata"));
@@ -40,7 +40,7 @@ async fn a_crashed_actor_is_restarted_and_loses_nothing() {
         let began = Instant::now();
         let acknowledged = producers.acknowledged();
         assert!(crash(&world, 1, &name).await, "crash {name}");
-        wait_until("most producers go on", OTHERS_PAUSE_MAX, || async {
+        wait_until("most producers make progress", OTHERS_PAUSE_MAX, || async {
             let now = producers.acknowledged();
             let went_on = now.iter().zip(&acknowledged).filter(|(now, before)| now > before).count();
             if went_on * 2 > now.len() { Ok(()) } else { Err(format!("{went_on} after {:?}", began.elapsed())) }
@@ -59,7 +59,7 @@ async fn a_crashed_actor_is_restarted_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_spends_its_budget_is_shown_down_and_others_go_on() {
+async fn a_replica_that_exhausts_its_restart_budget_is_shown_as_down_and_others_keep_running() {
     let world = World::start(3, "fault_injection = true\n").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;
@@ -68,7 +68,7 @@ async fn a_replica_that_spends_its_budget_is_shown_down_and_others_go_on() {
     let of_shard = |actor: &ActorReport| actor.name.split('/').next() == Some(shard.as_str());
     let mut down = false;
     for _ in 0..CRASHES_MAX {
-        // Between two lives it takes no message; the next turn finds it again.
+        // The command fails while the actor is restarting. A later iteration reaches it again.
         crash(&world, 1, &name).await;
         let actors = world.actors(1).await;
         down = actors.iter().any(|actor| of_shard(actor) && actor.state == ActorState::Down);
@@ -77,12 +77,12 @@ async fn a_replica_that_spends_its_budget_is_shown_down_and_others_go_on() {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(down, "{shard} is shown down once its budget is spent");
+    assert!(down, "{shard} must be shown as down once its restart budget is exhausted");
     producers.all_progress(SOON).await;
     let others = world.actors(1).await;
     let others = others.iter().filter(|actor| actor.kind == "replica" && !of_shard(actor));
     assert!(others.clone().count() > 0 && others.clone().all(|actor| actor.state == ActorState::Running));
-    wait_until("it is tried again", Duration::from_secs(90), || async {
+    wait_until("the replica is restarted", Duration::from_secs(90), || async {
         let seen = actor(&world, 1, &name).await;
         if seen.state == ActorState::Running { Ok(()) } else { Err(format!("{seen:?}")) }
     })

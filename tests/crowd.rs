@@ -1,4 +1,4 @@
-//! More clients than a node has places for: as many are served as it is told to, and operators always.
+//! Connection limits. A node serves at most the configured number of clients, and always serves operators.
 
 use std::fs;
 use std::time::Duration;
@@ -16,16 +16,16 @@ async fn connect(world: &World) -> TcpStream {
     TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap()
 }
 
-/// Sends a request that leaves the connection open, and reads the first piece of its answer.
+/// Sends a keep-alive request to `/livez`, and returns the first bytes of the response.
 async fn alive(socket: &mut TcpStream) -> String {
     let mut answer = vec![0; 1_024];
     socket.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
-    let read = timeout(SOON, socket.read(&mut answer)).await.expect("an answer in time").unwrap();
+    let read = timeout(SOON, socket.read(&mut answer)).await.expect("a response before the timeout").unwrap();
     String::from_utf8_lossy(&answer[..read]).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_more_clients_are_served_than_configured_and_the_others_hear_why() {
+async fn clients_over_the_connection_limit_get_503_with_the_reason() {
     let world = World::start(1, "[limits]\nconnections_max = 32\n").await;
     let (mut served, mut open) = (0, Vec::new());
     for _ in 0..60 {
@@ -36,10 +36,10 @@ async fn no_more_clients_are_served_than_configured_and_the_others_hear_why() {
         served += usize::from(!refused);
         open.push(socket);
     }
-    // The connections of whoever waited for the node to be ready may still be open.
-    assert!((28..=32).contains(&served), "{served} are served at once");
+    // The connections of the readiness checks may still be open.
+    assert!((28..=32).contains(&served), "{served} clients were served concurrently");
     drop(open);
-    wait_until("places are free again", SOON, || async {
+    wait_until("connection slots are free again", SOON, || async {
         let heard = alive(&mut connect(&world).await).await;
         if heard.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(heard) }
     })
@@ -47,10 +47,10 @@ async fn no_more_clients_are_served_than_configured_and_the_others_hear_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_are_served_beside_any_number_of_silent_clients() {
+async fn operators_are_served_despite_any_number_of_idle_connections() {
     let world = World::start(1, "[limits]\nconnections_max = 32\n").await;
     let silent = join_all((0..200).map(|_| connect(&world))).await;
-    wait_until("agents are refused", SOON, || async {
+    wait_until("ordinary clients are rejected", SOON, || async {
         let mut socket = connect(&world).await;
         socket.write_all(b"GET /loki/api/v1/labels HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
         let mut answer = String::new();
@@ -72,21 +72,21 @@ async fn operators_are_served_beside_any_number_of_silent_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crowd_that_comes_while_a_node_is_held_up_is_heard() {
-    assert!(descriptors::raise() > 2_000, "the test opens as many connections");
+async fn connections_that_arrive_while_a_node_is_frozen_are_served_afterwards() {
+    assert!(descriptors::raise() > 2_000, "the test needs a file descriptor limit above 2,000");
     let mut world = World::start(1, "").await;
     let system: usize = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap().trim().parse().unwrap();
     world.cluster.node(1).freeze().unwrap();
-    // The system completes as many connections as the listen queue holds; others would wait for the node.
+    // The kernel completes as many connections as fit in the listen backlog. Any more would wait for the node.
     let crowd = join_all((0..system.min(1_500)).map(|_| connect(&world)));
-    let mut crowd = timeout(Duration::from_secs(30), crowd).await.expect("the queue holds them all");
+    let mut crowd = timeout(Duration::from_secs(30), crowd).await.expect("the listen backlog holds all connections");
     world.cluster.node(1).thaw().unwrap();
     let heard = join_all(crowd.iter_mut().map(alive)).await;
     assert_eq!(heard.iter().filter(|heard| heard.starts_with("HTTP/1.1 200")).count(), heard.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_may_open_few_files_serves_fewer_clients_and_its_operators_all_the_same() {
+async fn a_node_with_a_low_file_limit_warns_and_still_serves_operators() {
     let mut world = World::prepare(1, "");
     let few = "ulimit -Sn 300 && ulimit -Hn 1000 && exec \"$@\"";
     world.cluster.node(1).wrapper = ["sh", "-c", few, "sh"].map(Into::into).into();
@@ -95,6 +95,6 @@ async fn a_node_that_may_open_few_files_serves_fewer_clients_and_its_operators_a
     let answer = world.get(1, "/ready").await;
     assert_eq!(answer.status, StatusCode::OK, "{}", answer.text());
     let log = fs::read_to_string(&world.cluster.node(1).log).unwrap();
-    assert!(log.contains("raise `ulimit -n`"), "the log says what to do: {log}");
+    assert!(log.contains("raise `ulimit -n`"), "the log must suggest a fix: {log}");
     drop(silent);
 }

@@ -1,4 +1,4 @@
-//! Damaged disks: a torn log tail, a broken log, a flipped bit in a segment, a full disk.
+//! Disk faults: a torn WAL tail, a corrupt WAL, corrupt segments and snapshots, and a full disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -12,9 +12,9 @@ use millpond_client::http::{Outcome, StreamBody, encode};
 
 use crate::harness::{SOON, World, files, metric, now, wait_until};
 
-/// Small heads, so that records are sealed within a test.
+/// Limits the head size, so that records are sealed during a test.
 const SEAL_EARLY: &str = "\n[limits]\nhead_bytes_max = \"1 MiB\"\n";
-/// The exit code of a node whose data folder is damaged.
+/// The exit code for a damaged data directory.
 const DAMAGED: i32 = 76;
 const LABELS: &str = r#"{service_name="damage"}"#;
 
@@ -22,14 +22,14 @@ fn numbered(count: u64) -> Vec<String> {
     (0..count).map(|number| format!("record {number} {}", now() % 9_973)).collect()
 }
 
-/// The end of what was written to the log: the file, and the position after its last byte that is not zero.
+/// Returns the most recently written WAL file, and the position after its last non-zero byte.
 fn log_end(data: &Path) -> (PathBuf, u64) {
     let ends = files(&data.join("wal"), ".seg").into_iter().filter_map(|path| {
         let bytes = fs::read(&path).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0)? as u64 + 1;
         Some((path.metadata().unwrap().modified().unwrap(), path, end))
     });
-    let (_, path, end) = ends.max().expect("a log that holds something");
+    let (_, path, end) = ends.max().expect("a non-empty WAL file");
     (path, end)
 }
 
@@ -42,7 +42,7 @@ fn flip_bit(path: &Path, at: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_torn_log_tail_is_cut_and_everything_acknowledged_stays() {
+async fn a_torn_wal_tail_is_truncated_without_losing_acknowledged_records() {
     let mut world = World::start(1, "").await;
     let lines = numbered(500);
     let shards = world.store(1, LABELS, &lines).await;
@@ -55,7 +55,7 @@ async fn a_torn_log_tail_is_cut_and_everything_acknowledged_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_is_damaged_below_what_was_durable_is_refused_by_name() {
+async fn a_wal_with_corrupt_synced_data_stops_the_node_and_is_named_in_the_error() {
     let mut world = World::start(1, "").await;
     for _ in 0..20 {
         world.store(1, LABELS, &numbered(200)).await;
@@ -68,7 +68,7 @@ async fn a_log_that_is_damaged_below_what_was_durable_is_refused_by_name() {
     let status = node.exit(SOON).await.unwrap();
     let log = node.log_tail();
     assert_eq!(status.code(), Some(DAMAGED), "{log}");
-    assert!(log.contains(path.file_name().unwrap().to_str().unwrap()), "it names the file: {log}");
+    assert!(log.contains(path.file_name().unwrap().to_str().unwrap()), "the error must name the file: {log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -97,7 +97,7 @@ async fn a_flipped_bit_in_a_segment_is_never_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_with_no_good_copy_left_is_told_with_its_range() {
+async fn damage_without_an_intact_replica_is_reported_with_its_offsets() {
     let mut world = World::start(1, SEAL_EARLY).await;
     let mut shards = Vec::new();
     for _ in 0..40 {
@@ -115,7 +115,7 @@ async fn damage_with_no_good_copy_left_is_told_with_its_range() {
     assert!(answer.text().contains("data_loss") && answer.text().contains("offsets"), "{}", answer.text());
 }
 
-/// Stores so much in one stream that its shard is sealed several times, and waits until a node has so many segments of it.
+/// Writes to one stream until its shard has been sealed several times, and waits until `node` has `segments` segments of it.
 async fn seal_some(world: &World, node: u64, segments: usize) -> (u32, Vec<String>) {
     let (mut lines, mut shard) = (Vec::new(), 0);
     for round in 0..120 {
@@ -131,10 +131,10 @@ async fn seal_some(world: &World, node: u64, segments: usize) -> (u32, Vec<Strin
     (shard, lines)
 }
 
-/// Waits until a node has so many segments of a shard. One counts once a snapshot names it, which is written after it;
-/// before, a node that starts makes it anew.
+/// Waits until a node has `segments` segments of a shard and a later snapshot that lists them. A node that restarts before that snapshot
+/// would seal the segment again.
 async fn are_sealed(data: &Path, shard: u32, segments: usize) {
-    wait_until("segments are sealed and named", SOON, || async {
+    wait_until("the segments are sealed and listed in a snapshot", SOON, || async {
         let (sealed, named) = (sealed(data, shard), files(&shard_folder(data, shard), ".redb"));
         let newest = |paths: &[PathBuf]| paths.iter().filter_map(|path| path.metadata().ok()?.modified().ok()).max();
         let all_named = newest(&sealed) < newest(&named);
@@ -162,14 +162,13 @@ async fn repaired(world: &World, node: u64, files: u64) {
     assert!(metric(world, node, "millpond_scrub_damaged_total").await >= files);
     let log = fs::read_to_string(&world.cluster.nodes.iter().find(|there| there.id == node).unwrap().log).unwrap();
     for event in ["a file is damaged", "a damaged file was repaired"] {
-        assert!(log.contains(event), "no event says that {event}");
+        assert!(log.contains(event), "the log does not contain: {event}");
     }
 }
 
-/// What a node has itself, once it has as much as was sent and gives it without an error. Before, it may have less or refuse
-/// what is damaged, but it gives nothing else than what was sent.
+/// Waits until a node's local replica returns exactly `lines`. Until then it may return a prefix of them or an error, but never other data.
 async fn has_every_line_once(world: &World, node: u64, shard: u32, lines: &[String]) {
-    wait_until("the node gives what was sent", SOON, || async {
+    wait_until("the node returns the records that were sent", SOON, || async {
         match world.shard_lines(node, shard, Source::Local).await {
             Ok(found) => {
                 assert!(lines.starts_with(&found), "{} records of {}", found.len(), lines.len());
@@ -182,27 +181,28 @@ async fn has_every_line_once(world: &World, node: u64, shard: u32, lines: &[Stri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_are_damaged_under_a_running_node_are_repaired_when_they_are_read() {
+async fn files_damaged_on_a_running_node_are_repaired_when_read() {
     let mut world = World::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 2).await;
     let harmed = sealed(&world.cluster.node(2).data, shard);
     let before: Vec<Vec<u8>> = harmed.iter().map(|path| fs::read(path).unwrap()).collect();
     flip_bit(&harmed[0], harmed[0].metadata().unwrap().len() / 2);
     OpenOptions::new().write(true).open(&harmed[1]).unwrap().set_len(100).unwrap();
-    // Whoever asks the shard gets everything meanwhile, whichever replica leads.
+    // Reads return every record during the repair, whichever replica is the leader.
     let found = world.leader_lines(1, shard).await;
     assert!(found == lines, "{} records of {}", found.len(), lines.len());
     has_every_line_once(&world, 2, shard, &lines).await;
     repaired(&world, 2, 2).await;
     let after: Vec<Vec<u8>> = harmed.iter().map(|path| fs::read(path).unwrap()).collect();
-    assert!(before == after, "the files are what they were");
+    assert!(before == after, "the repaired files must equal the originals");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_are_damaged_under_a_stopped_node_are_repaired_soon_after_its_start() {
+async fn files_damaged_on_a_stopped_node_are_repaired_soon_after_it_starts() {
     let mut world = World::start(3, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 2, 3).await;
-    // The others must not seal without it. It would then copy their snapshot, which mends the files before the scrubber looks.
+    // The other nodes must not seal while node 2 is down. It would then fetch their snapshot, which replaces the files before the scrubber
+    // checks them.
     [1, 3, 2].into_iter().for_each(|node| world.cluster.node(node).kill().unwrap());
     world.cluster.set_settings("").unwrap();
     let harmed = sealed(&world.cluster.node(2).data, shard);
@@ -215,7 +215,7 @@ async fn files_that_are_damaged_under_a_stopped_node_are_repaired_soon_after_its
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_of_a_stopped_node_is_replaced_also_when_the_others_have_gone_on() {
+async fn a_damaged_snapshot_on_a_stopped_node_is_replaced_even_if_the_others_have_advanced() {
     for goes_on in [false, true] {
         let mut world = World::start(3, SEAL_EARLY).await;
         let (shard, mut lines) = seal_some(&world, 2, 2).await;
@@ -235,7 +235,7 @@ async fn a_damaged_snapshot_of_a_stopped_node_is_replaced_also_when_the_others_h
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_segment_with_no_copy_left_fails_the_reads_that_need_it_and_no_others() {
+async fn a_lost_segment_without_another_replica_fails_only_the_reads_that_need_it() {
     let mut world = World::start(1, SEAL_EARLY).await;
     let (shard, lines) = seal_some(&world, 1, 2).await;
     world.cluster.node(1).kill().unwrap();
@@ -256,7 +256,7 @@ async fn a_lost_segment_with_no_copy_left_fails_the_reads_that_need_it_and_no_ot
     world.store(1, LABELS, &["and on it goes".to_owned()]).await;
 }
 
-/// A command line prefix that gives a node a small disk of its own, where this machine allows it.
+/// Returns a command prefix that mounts a small private disk for a node, or `None` if this host does not allow it.
 fn small_disk(data: &Path, size: &str) -> Option<Vec<std::ffi::OsString>> {
     fs::create_dir_all(data).unwrap();
     let mount = format!("mount -t tmpfs -o size={size} tmpfs \"$0\" && exec \"$@\"");
@@ -268,14 +268,14 @@ fn small_disk(data: &Path, size: &str) -> Option<Vec<std::ffi::OsString>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs user namespaces, to mount a small disk"]
-async fn a_full_disk_refuses_ingest_and_keeps_what_was_acknowledged() {
+async fn a_full_disk_rejects_writes_and_keeps_acknowledged_records() {
     let mut world = World::prepare(1, "\n[limits]\nwal_segment_bytes = \"32 MiB\"\ndisk_refuse_percent = 100\n");
     let node = world.cluster.node(1);
     node.wrapper = small_disk(&node.data, "160m").expect("this host must allow `unshare --user --mount`");
     world.start_all().await;
     let mut acknowledged = 0;
     let mut shards = Vec::new();
-    // Lines that do not compress: each needs its own bytes on the disk.
+    // Random lines barely compress, so they fill the disk.
     let mut source = File::open("/dev/urandom").unwrap();
     let refusal = loop {
         let mut stream = StreamBody::new(LABELS);
@@ -291,9 +291,9 @@ async fn a_full_disk_refuses_ingest_and_keeps_what_was_acknowledged() {
         assert!(acknowledged < 2_000, "the disk never became full");
     };
     assert!(matches!(&refusal, Outcome::Again { reason, .. } if reason.starts_with("503")), "{refusal:?}");
-    assert!(acknowledged > 0, "something was stored before");
+    assert!(acknowledged > 0, "some records must be stored before the disk is full");
     let raw = world.get(1, "/livez").await;
-    assert_eq!(raw.status, StatusCode::OK, "the node lives on");
+    assert_eq!(raw.status, StatusCode::OK, "the node must stay alive");
     let found = world.shard_lines(1, shards[0], Source::Local).await.unwrap();
     let numbers: Vec<u64> = found.iter().map(|line| line.split(' ').nth(1).unwrap().parse().unwrap()).collect();
     assert!(
@@ -305,13 +305,13 @@ async fn a_full_disk_refuses_ingest_and_keeps_what_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_costs_no_segment() {
+async fn a_damaged_snapshot_does_not_cause_segments_to_be_deleted() {
     let mut world = World::start(1, SEAL_EARLY).await;
     for _ in 0..40 {
         world.store(1, LABELS, &numbered(2_000)).await;
     }
     let data = world.cluster.node(1).data.clone();
-    wait_until("a snapshot names a segment", SOON, || async {
+    wait_until("a snapshot lists a segment", SOON, || async {
         let (segments, snapshots) = (files(&data.join("shards"), ".blocks"), files(&data.join("shards"), ".redb"));
         if segments.is_empty() || snapshots.is_empty() { Err("none".to_owned()) } else { Ok(()) }
     })
@@ -326,10 +326,10 @@ async fn a_damaged_snapshot_costs_no_segment() {
     }
     world.cluster.node(1).start().unwrap();
     let log = world.cluster.node(1).log.clone();
-    wait_until("the replica says what is wrong", SOON, || async {
+    wait_until("the replica logs the corrupt snapshot", SOON, || async {
         let told = fs::read_to_string(&log).unwrap_or_default();
-        if told.contains("snapshot") && told.contains("damaged") { Ok(()) } else { Err(told) }
+        if told.contains("snapshot") && told.contains("corrupt") { Ok(()) } else { Err(told) }
     })
     .await;
-    assert_eq!(files(&data.join("shards"), ".blocks"), segments, "what may be repaired is not cleared away");
+    assert_eq!(files(&data.join("shards"), ".blocks"), segments, "segments must be kept while the snapshot can be repaired");
 }

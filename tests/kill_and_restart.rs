@@ -1,9 +1,9 @@
-//! SIGKILL of each node in turn under load, ten times, and of all three at once.
+//! Kills one node after another with SIGKILL under load, ten times in total, and then all three at once.
 
 use crate::harness::{Load, Producers, SOON, World};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_kills_and_one_of_all_three_lose_and_double_nothing() {
+async fn killing_nodes_under_load_neither_loses_nor_duplicates_records() {
     let mut world = World::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;

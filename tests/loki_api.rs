@@ -1,9 +1,10 @@
-//! Loki's HTTP API, request by request: fixed records are pushed to a real node, and every file below `tests/golden/loki`
-//! is a request with the answer it must get, as GET and as a form.
+//! Tests the Loki HTTP API against a real node with fixed records. Each file in `tests/golden/loki` has a request and its expected
+//! response. The request is sent both as a GET and as a POST form.
 //!
-//! A file is the path, its parameters as `name = value`, headers as `header name: value`; an empty line; status and
-//! content type; the body, JSON indented. Times that pass while a query runs are written as 0, the version as `VERSION`.
-//! With `GOLDEN=write` the answers are written anew: read the difference before you commit it.
+//! A file has the path, parameters as `name = value`, headers as `header name: value`, an empty line, the status and content type, and the
+//! body, with JSON indented. Timings are replaced by 0, and the version by `VERSION`.
+//!
+//! `GOLDEN=write` regenerates the responses. Review the diff before you commit it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -23,7 +24,7 @@ fn golden() -> PathBuf {
     crate::harness::repository().join("tests/golden")
 }
 
-/// A request as a file has it.
+/// A request parsed from a golden file.
 struct Asked {
     path: String,
     parameters: String,
@@ -32,7 +33,7 @@ struct Asked {
 
 fn encoded(text: &str) -> String {
     text.bytes().fold(String::new(), |mut out, byte| {
-        write!(out, "%{byte:02x}").expect("into memory");
+        write!(out, "%{byte:02x}").expect("writing to a string cannot fail");
         out
     })
 }
@@ -68,7 +69,7 @@ impl Asked {
     }
 }
 
-/// Writes 0 where a time passed, wherever in the answer.
+/// Replaces timings with 0 and the version with `VERSION`, at any depth.
 fn calm(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -88,7 +89,7 @@ fn calm(value: &mut Value) {
     }
 }
 
-/// JSON with an object's fields on lines of their own, and what holds no object on one line.
+/// Formats JSON with one object field per line. An array without nested objects or arrays stays on one line.
 fn written(value: &Value, indent: usize, out: &mut String) {
     let flat = |value: &Value| !matches!(value, Value::Object(fields) if !fields.is_empty());
     let pad = "  ".repeat(indent + 1);
@@ -96,11 +97,11 @@ fn written(value: &Value, indent: usize, out: &mut String) {
         Value::Object(fields) if !fields.is_empty() => {
             out.push_str("{\n");
             for (at, (name, value)) in fields.iter().enumerate() {
-                write!(out, "{pad}{}: ", json!(name)).expect("into memory");
+                write!(out, "{pad}{}: ", json!(name)).expect("writing to a string cannot fail");
                 written(value, indent + 1, out);
                 out.push_str(if at + 1 < fields.len() { ",\n" } else { "\n" });
             }
-            write!(out, "{}}}", "  ".repeat(indent)).expect("into memory");
+            write!(out, "{}}}", "  ".repeat(indent)).expect("writing to a string cannot fail");
         }
         Value::Array(values) if !values.iter().all(|value| flat(value) && !value.is_array()) => {
             out.push_str("[\n");
@@ -109,10 +110,10 @@ fn written(value: &Value, indent: usize, out: &mut String) {
                 written(value, indent + 1, out);
                 out.push_str(if at + 1 < values.len() { ",\n" } else { "\n" });
             }
-            write!(out, "{}]", "  ".repeat(indent)).expect("into memory");
+            write!(out, "{}]", "  ".repeat(indent)).expect("writing to a string cannot fail");
         }
         Value::Object(_) | Value::Array(_) | Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            write!(out, "{value}").expect("into memory");
+            write!(out, "{value}").expect("writing to a string cannot fail");
         }
     }
 }
@@ -140,13 +141,13 @@ async fn with_records() -> World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_request_gets_its_golden_answer_as_get_and_as_a_form() {
+async fn every_request_gets_its_golden_response_as_get_and_as_post() {
     let world = with_records().await;
     let write = std::env::var("GOLDEN").is_ok_and(|value| value == "write");
     let mut files: Vec<PathBuf> =
         fs::read_dir(golden().join("loki")).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() >= 40, "the golden files are there: {}", files.len());
+    assert!(files.len() >= 40, "golden files are missing; found {}", files.len());
     let mut wrong = String::new();
     for file in files {
         let name = file.file_stem().unwrap().to_string_lossy().into_owned();
@@ -161,13 +162,13 @@ async fn every_request_gets_its_golden_answer_as_get_and_as_a_form() {
         }
         if !asked.path.ends_with("/buildinfo") {
             let form = shown(&asked.ask(&world, Method::POST).await);
-            assert_eq!(form, got, "{name}: a form is answered as GET is");
+            assert_eq!(form, got, "{name}: POST and GET must get the same response");
         }
     }
     assert!(wrong.is_empty(), "{wrong}");
 }
 
-/// A query at one time, with what it gives: lines, or series and their values.
+/// Runs a query at the current time. Returns its sorted lines, or its series with their values.
 async fn told(world: &World, query: &str, headers: &[(&str, &str)]) -> String {
     let now = crate::harness::now();
     let is_metric = query.contains("_over_time") || query.contains("rate");
@@ -187,7 +188,7 @@ async fn told(world: &World, query: &str, headers: &[(&str, &str)]) -> String {
     told.join(" ; ")
 }
 
-/// The label `app` of some records, their lines as JSON with metadata beside them, and queries with what Loki answers.
+/// A compatibility case: the `app` label, a JSON array of lines with optional metadata, and queries with the results that Loki returns.
 type Row = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 const AS_LOKI: [Row; 13] = [
@@ -276,7 +277,7 @@ const AS_LOKI: [Row; 13] = [
     ),
 ];
 
-/// Pushes lines of one stream; one that comes as `[line, metadata]` has metadata.
+/// Pushes lines to one stream. An entry is either a line or `[line, metadata]`.
 async fn push(world: &World, stream: Value, lines: &Value, headers: &[(&'static str, &'static str)]) {
     let now = crate::harness::now().to_string();
     let entry = |line: &Value| if line.is_array() { json!([now, line[0], line[1]]) } else { json!([now, line]) };
@@ -288,7 +289,7 @@ async fn push(world: &World, stream: Value, lines: &Value, headers: &[(&'static 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_moves_over_from_loki_gets_the_answers_that_it_gave() {
+async fn queries_return_the_same_results_as_loki() {
     let world = World::start(1, "").await;
     let mut wrong = String::new();
     for (app, lines, asked) in AS_LOKI {
@@ -304,7 +305,7 @@ async fn who_moves_over_from_loki_gets_the_answers_that_it_gave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_loki_takes_are_taken_and_who_names_no_tenant_sees_all() {
+async fn streams_that_loki_accepts_are_accepted_and_a_query_without_a_tenant_sees_all_tenants() {
     let world = World::start(1, "").await;
     push(&world, json!({"e": 5}), &json!(["number"]), &[]).await;
     push(&world, json!({}), &json!(["nobody"]), &[]).await;
@@ -317,7 +318,7 @@ async fn streams_that_loki_takes_are_taken_and_who_names_no_tenant_sees_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dashboards_from_loki_find_the_points_labels_and_fields_that_it_gave() {
+async fn dashboards_get_the_same_points_labels_and_fields_as_from_loki() {
     let world = World::start(1, "").await;
     let now = crate::harness::now();
     let values = json!([[now.to_string(), "GET /x 200", {"pod": "p1"}]]);
@@ -333,7 +334,7 @@ async fn dashboards_from_loki_find_the_points_labels_and_fields_that_it_gave() {
         }
     };
     let (second, count) = (now / 1_000_000_000, encoded(r#"sum(count_over_time({app="web"}[1h]))"#));
-    // Points are multiples of the step, the end is rounded up, and 11,001 of them are answered.
+    // Timestamps are multiples of the step, the end is rounded up, and 11,001 points are allowed.
     let (start, end) = (second / 60 * 60 - 50, second / 60 * 60 + 10);
     let range = ask(format!("query_range?query={count}&start={start}&end={end}&step=60"), Vec::new()).await;
     let times: Vec<i64> = range["data"]["result"][0]["values"]
@@ -344,7 +345,7 @@ async fn dashboards_from_loki_find_the_points_labels_and_fields_that_it_gave() {
         .collect();
     assert!(times.iter().all(|time| time % 60 == 0) && times.last() == Some(&(second / 60 * 60 + 60)), "{times:?}");
     ask(format!("query_range?query={count}&start={}&end={second}&step=1", second - 11_000), Vec::new()).await;
-    // A label that was renamed is a parsed one.
+    // A renamed label is categorized as parsed.
     let (from, query) = (second - 600, encoded(r#"{app="web"} | label_format p=pod"#));
     let flags = vec![("x-loki-response-encoding-flags", "categorize-labels")];
     let found = ask(format!("query_range?query={query}&start={from}&end={}", second + 1), flags).await;
@@ -368,7 +369,7 @@ async fn dashboards_from_loki_find_the_points_labels_and_fields_that_it_gave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_form_of_another_type_and_another_method_are_refused() {
+async fn unsupported_content_types_and_methods_are_rejected() {
     let world = World::start(1, "").await;
     let query = "/loki/api/v1/query";
     let body = r#"{"query":"vector(1)"}"#;
@@ -379,20 +380,20 @@ async fn a_form_of_another_type_and_another_method_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_tail_too_many_is_429_until_another_is_closed() {
+async fn a_tail_over_the_limit_gets_429_until_another_is_closed() {
     let world = World::start(1, "").await;
     let url = format!("{}/loki/api/v1/tail?query=%7Bapp%3D%22x%22%7D", world.url(1).replace("http", "ws"));
     let mut open = Vec::new();
     for _ in 0..10 {
         open.push(connect_async(url.as_str()).await.unwrap().0);
     }
-    let Err(SocketError::Http(refused)) = connect_async(url.as_str()).await else { panic!("one too many") };
+    let Err(SocketError::Http(refused)) = connect_async(url.as_str()).await else { panic!("a tail over the limit must be rejected") };
     assert_eq!(refused.status().as_u16(), 429);
     assert!(refused.headers().contains_key("retry-after"));
     let text = String::from_utf8_lossy(refused.body().as_deref().unwrap_or_default()).into_owned();
-    assert!(text.starts_with("too many tails are open"), "{text}");
+    assert!(text.starts_with("too many open tails"), "{text}");
     open.pop().unwrap().close(None).await.unwrap();
-    crate::harness::wait_until("a closed tail makes room", crate::harness::SOON, || async {
+    crate::harness::wait_until("closing a tail frees a slot", crate::harness::SOON, || async {
         connect_async(url.as_str()).await.map_err(|error| error.to_string())
     })
     .await;

@@ -1,4 +1,4 @@
-//! Mistakes of operators: a node refuses to start, and says what is wrong, where going on would lose or hide records.
+//! Operator errors. If continuing would lose or hide records, a node refuses to start and reports the cause.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,13 +8,13 @@ use std::process::Command;
 use crate::harness::{Load, Producers, SOON, World, now, wait_until};
 use hyper::StatusCode;
 
-/// The exit code of a node whose data folder cannot be trusted.
+/// The exit code for a data directory that cannot be trusted.
 const FOLDER: i32 = 76;
-/// The exit code of a node whose configuration cannot be used.
+/// The exit code for an invalid configuration.
 const CONFIGURATION: i32 = 78;
 
 impl World {
-    /// Waits until a node has ended, with this code and such words in its log.
+    /// Waits until a node exits, and checks its exit code and that its log contains all of `words`.
     async fn ends(&mut self, id: u64, code: i32, words: &[&str]) {
         let node = self.cluster.node(id);
         let status = node.exit(SOON).await.unwrap();
@@ -29,7 +29,7 @@ impl World {
         assert_eq!(found, lines);
     }
 
-    /// Waits until a line in the log of a node has these words.
+    /// Waits until one line of a node's log contains all of `words`.
     async fn says(&mut self, id: u64, words: &[&str]) {
         let log = self.cluster.node(id).log.clone();
         wait_until(&words.join(", "), SOON, || async {
@@ -42,14 +42,14 @@ impl World {
 }
 
 impl World {
-    /// Writes the configuration of one more machine, which has the id of a node of the cluster; its number here.
+    /// Configures an extra host that reuses the ID of an existing node. Returns the host's number in the test cluster.
     fn another_with_the_id(&mut self, id: u64) -> u64 {
         let another = self.newcomer();
         let names = |id| format!("id = {id}\nname = \"node-{id}\"");
         let cluster = self.folder.path().join(format!("cluster-{another}.toml"));
         let config = self.folder.path().join(format!("node-{another}.toml"));
         let text = fs::read_to_string(&cluster).unwrap();
-        // The node itself, at its own address, in the place of the one with that id.
+        // Replace the entry of node `id` with one that has the new host's address.
         let others = text.split("\n[[nodes]]\n").filter(|block| {
             let is = |id| block.starts_with(&format!("{}\n", names(id)));
             block.starts_with("name") || is(another) || (1..=3).any(|other| other != id && is(other))
@@ -72,13 +72,13 @@ fn lines() -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_is_gone_says_so_and_does_not_start_until_it_is_back() {
+async fn a_node_with_a_missing_wal_does_not_start_until_the_wal_is_back() {
     let mut world = World::start(3, "").await;
     world.store(1, "{app=\"shop\"}", &lines()).await;
     let node = world.cluster.node(3);
     node.kill().unwrap();
     let (log, aside) = (node.data.join("wal"), node.data.join("wal-aside"));
-    // The file system that it is on was not mounted: at first there is no folder, then there is an empty one.
+    // Simulate an unmounted WAL file system: first the directory is missing, then it is empty.
     fs::rename(&log, &aside).unwrap();
     for _ in 0..2 {
         world.cluster.node(3).start().unwrap();
@@ -92,7 +92,7 @@ async fn a_node_whose_log_is_gone_says_so_and_does_not_start_until_it_is_back() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_log_is_older_than_the_rest_says_so_and_does_not_start_until_the_newer_one_is_back() {
+async fn a_node_with_a_stale_wal_does_not_start_until_the_current_one_is_back() {
     let mut world = World::start(3, "").await;
     let node = world.cluster.node(3);
     node.kill().unwrap();
@@ -112,7 +112,7 @@ async fn a_node_whose_log_is_older_than_the_rest_says_so_and_does_not_start_unti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_number_of_shards_than_the_cluster_was_formed_with_is_refused_by_name() {
+async fn a_changed_shard_count_is_rejected_with_the_correct_value() {
     let mut world = World::prepare_shards(3, 8, "", "");
     world.start_all().await;
     world.store(1, "{app=\"shop\"}", &lines()).await;
@@ -134,11 +134,11 @@ async fn another_number_of_shards_than_the_cluster_was_formed_with_is_refused_by
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_older_copy_of_a_data_folder_is_set_aside_and_costs_no_record() {
+async fn a_stale_copy_of_a_data_directory_is_quarantined_without_losing_records() {
     let mut world = World::prepare_shards(3, 4, "", "");
     world.start_all().await;
     let store = world.who(2).await.unwrap().store;
-    let known = ["a new life of a peer is on record", &store.to_string()];
+    let known = ["recorded a peer restart", &store.to_string()];
     for id in [1, 3] {
         world.says(id, &known).await;
     }
@@ -154,7 +154,7 @@ async fn an_older_copy_of_a_data_folder_is_set_aside_and_costs_no_record() {
         world.says(id, &known).await;
     }
     world.cluster.node(3).kill().unwrap();
-    // Only nodes 1 and 2 have these.
+    // Only nodes 1 and 2 store these records.
     world.store(1, "{app=\"shop\"}", &lines()).await;
     for id in [1, 2] {
         world.cluster.node(id).kill().unwrap();
@@ -165,12 +165,12 @@ async fn an_older_copy_of_a_data_folder_is_set_aside_and_costs_no_record() {
         world.cluster.node(id).start().unwrap();
     }
     world.says(2, &["is an older copy"]).await;
-    world.says(2, &["what the data folder held was set aside"]).await;
+    world.says(2, &["the contents of the data directory were quarantined"]).await;
     world.start_node(1).await;
     world.start_node(3).await;
     world.stored(&lines()).await;
     let (replaced, to) = (world.url(2), world.url(1));
-    wait_until("it waits outside", SOON, || async {
+    wait_until("node 2 waits as a non-member", SOON, || async {
         let who = world.who(2).await?;
         if who.phase == "outside" { Ok(()) } else { Err(format!("{who:?}")) }
     })
@@ -182,11 +182,11 @@ async fn an_older_copy_of_a_data_folder_is_set_aside_and_costs_no_record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cloned_machine_is_told_where_its_twin_runs_and_costs_it_nothing() {
+async fn a_cloned_host_exits_with_the_address_of_the_original_and_does_not_disturb_it() {
     let mut world = World::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;
-    // Node 1 dials the others, node 3 is dialled by them.
+    // Cover both directions: node 1 dials its peers, and node 3 is dialed by them.
     for cloned in [1, 3] {
         let clone = world.another_with_the_id(cloned);
         let original = world.cluster.node(cloned);
@@ -196,7 +196,7 @@ async fn a_cloned_machine_is_told_where_its_twin_runs_and_costs_it_nothing() {
         world.start_node(cloned).await;
         world.cluster.node(clone).start().unwrap();
         world
-            .ends(clone, FOLDER, &[&format!("node {cloned} runs already, at 127.0.0.1"), "was this machine cloned?"])
+            .ends(clone, FOLDER, &[&format!("node {cloned} is already running at 127.0.0.1"), "was this host cloned?"])
             .await;
         let asked = if cloned == 1 { 2 } else { 1 };
         assert_eq!(world.member(asked, cloned).await.unwrap().link, "connected");
@@ -207,12 +207,12 @@ async fn a_cloned_machine_is_told_where_its_twin_runs_and_costs_it_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_was_given_the_id_of_a_node_does_not_keep_it_out() {
+async fn a_host_that_reuses_a_node_id_does_not_lock_out_the_real_node() {
     let mut world = World::start(3, "").await;
     let other = world.another_with_the_id(1);
     world.cluster.node(1).kill().unwrap();
     world.cluster.node(other).start().unwrap();
-    wait_until("it is refused as node 1", SOON, || async {
+    wait_until("the other host is rejected as node 1", SOON, || async {
         let link = world.member(2, 1).await?.link;
         if link == "refused" { Ok(()) } else { Err(link) }
     })
@@ -221,7 +221,7 @@ async fn a_machine_that_was_given_the_id_of_a_node_does_not_keep_it_out() {
     assert_eq!(world.member(2, 1).await.unwrap().link, "connected");
 }
 
-/// Shows a program a clock that is eleven minutes behind.
+/// The source of a preload library that sets a process's wall clock back by eleven minutes.
 const LATE_CLOCK: &str = r"
 #define _GNU_SOURCE
 #include <sys/syscall.h>
@@ -235,7 +235,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_clock_is_wrong_refuses_no_good_record_and_is_named() {
+async fn a_node_with_a_wrong_clock_accepts_valid_records_and_is_reported() {
     let mut world = World::prepare(3, "");
     let (source, library) = (world.folder.path().join("late.c"), world.folder.path().join("late.so"));
     fs::write(&source, LATE_CLOCK).unwrap();

@@ -1,5 +1,6 @@
-//! Nodes in network namespaces of their own, joined by a bridge, with links that are cut both ways, one way and one at a
-//! time: a minority says soon that it is one, a majority goes on, and nothing is lost or doubled once links heal.
+//! Network partitions. Each node runs in its own network namespace on a shared bridge, and links are cut in both directions, in one
+//! direction, or one at a time. A minority must fail quickly, a majority must keep working, and no record may be lost or duplicated after
+//! the links heal.
 //!
 //! Creating namespaces needs root, so these tests run only with `--include-ignored`.
 
@@ -13,15 +14,15 @@ use hyper::StatusCode;
 use millpond_client::http::{StreamBody, encode};
 use tokio::time::{Instant, sleep};
 
-/// A minority answers within it.
+/// The time within which a minority must respond.
 const MINORITY_ANSWERS: Duration = Duration::from_secs(2);
-/// What the machine may add to one answer while it does something else.
+/// The extra latency allowed for a single response on a busy host.
 const SLACK: Duration = Duration::from_secs(1);
-/// Longer than links take to be suspected and elections to settle.
+/// Longer than failure detection and the elections that follow it.
 const SETTLED: Duration = Duration::from_secs(3);
-/// How long a request may take while one link is cut: it may find its leader gone once.
+/// The longest that a request may take while a link is cut. It allows for one leader change.
 const GOES_ON: Duration = Duration::from_secs(5);
-/// A hardware address that nobody has: what is sent there is lost without a word.
+/// An unused MAC address. Frames sent to it are silently dropped.
 const NOBODY: &str = "02:00:00:00:00:ff";
 
 fn ip(words: &str) -> Result<(), String> {
@@ -30,8 +31,8 @@ fn ip(words: &str) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(format!("ip {words}: {}", said.trim())) }
 }
 
-/// A bridge with one namespace for each node. The machine itself is on it as well and reaches every node, whatever is
-/// cut between them. Its name is the claim on its addresses; what an earlier process left behind is taken over.
+/// A bridge with one network namespace per node. The host is on the bridge too, and reaches every node regardless of cuts. The bridge's
+/// name reserves its subnet. A bridge left behind by a dead process is reclaimed.
 struct Bridge {
     number: u32,
     nodes: u64,
@@ -80,7 +81,7 @@ impl Bridge {
         format!("10.217.{}.{id}", self.number)
     }
 
-    /// Loses what `from` sends to `to`; the other way stays open.
+    /// Drops the packets from `from` to `to`. The other direction stays open.
     fn cut_one_way(&self, from: u64, to: u64) {
         let (space, to) = (self.space(from), self.address(to));
         ip(&format!("-n {space} neigh replace {to} lladdr {NOBODY} nud permanent dev eth0")).unwrap();
@@ -91,14 +92,14 @@ impl Bridge {
         self.cut_one_way(other, one);
     }
 
-    /// Opens every way between nodes.
+    /// Restores all links.
     fn heal(&self) {
         for id in 1..=self.nodes {
             ip(&format!("-n {} neigh flush dev eth0 nud permanent", self.space(id))).unwrap();
         }
     }
 
-    /// A cluster on it.
+    /// Prepares a cluster whose nodes run in the namespaces.
     fn world(&self) -> World {
         let mut world = World::prepare_with(self.nodes, "insecure = true\n", "");
         let path = world.folder.path().join("cluster.toml");
@@ -120,7 +121,7 @@ impl Bridge {
 
 impl Drop for Bridge {
     fn drop(&mut self) {
-        // What is not there needs no removal. A namespace takes its end of the cable with it.
+        // Ignore errors for anything that does not exist. Deleting a namespace also deletes its end of the veth pair.
         for id in 1..=self.nodes {
             let _ = ip(&format!("netns del {}", self.space(id)));
         }
@@ -129,7 +130,7 @@ impl Drop for Bridge {
 }
 
 impl World {
-    /// Pushes to every shard of a node and queries it: both are refused with 503, and soon.
+    /// Checks that a node quickly returns 503 for a push to every shard and for a query.
     async fn refuses(&self, id: u64) {
         let streams = (0..64).map(|number| {
             let mut stream = StreamBody::new(format!(r#"{{service_name="nobody",number="{number}"}}"#));
@@ -151,13 +152,13 @@ impl World {
             assert!(push.max(asking) <= MINORITY_ANSWERS + SLACK, "a push took {push:?}, a query {asking:?}");
             quickest = [quickest[0].min(push), quickest[1].min(asking)];
         }
-        println!("a minority of node {id} answers 503 after {quickest:?}, push and query");
+        println!("node {id} in the minority returned 503 after {quickest:?} (push, query)");
         assert!(quickest.iter().all(|took| *took <= MINORITY_ANSWERS), "{quickest:?}");
     }
 
-    /// Waits until a node says that it does not serve, or that it does.
+    /// Waits until a node's readiness equals `wanted`.
     async fn ready(&self, id: u64, wanted: bool) {
-        wait_until("the node knows how it stands", SOON, || async {
+        wait_until("the node reports the expected readiness", SOON, || async {
             let answer = self.get(id, "/ready").await;
             if answer.status.is_success() == wanted { Ok(()) } else { Err(answer.text()) }
         })
@@ -167,7 +168,7 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, for network namespaces"]
-async fn a_minority_says_so_a_majority_goes_on_and_what_heals_is_whole() {
+async fn a_minority_returns_503_while_the_majority_continues_and_no_record_is_lost() {
     let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
@@ -176,13 +177,13 @@ async fn a_minority_says_so_a_majority_goes_on_and_what_heals_is_whole() {
     for alone in [1, 2] {
         let others: Vec<u64> = (1..=3).filter(|id| *id != alone).collect();
         others.iter().for_each(|other| bridge.cut(alone, *other));
-        // At once: what it led it may still believe to lead.
+        // Check immediately, while the node may still consider itself the leader of its shards.
         world.refuses(alone).await;
         producers.all_progress(SOON).await;
         world.ready(alone, false).await;
         world.refuses(alone).await;
         let worst = producers.worst();
-        println!("node {alone} was alone; the worst request of the majority's clients: {worst:?}");
+        println!("node {alone} was isolated; worst request to the majority: {worst:?}");
         bridge.heal();
         world.ready(alone, true).await;
         producers.all_progress(SOON).await;
@@ -193,17 +194,17 @@ async fn a_minority_says_so_a_majority_goes_on_and_what_heals_is_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, for network namespaces"]
-async fn one_way_cuts_and_a_link_that_is_cut_alone_stop_nobody_and_lose_nothing() {
+async fn one_way_and_single_link_cuts_neither_block_writes_nor_lose_records() {
     let bridge = Bridge::build(3);
     let mut world = bridge.world();
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::even());
     producers.all_progress(SOON).await;
     let cuts: [(&str, &[(u64, u64)]); 4] = [
-        ("node 1 is not heard by the others", &[(1, 2), (1, 3)]),
-        ("node 2 hears nobody", &[(1, 2), (3, 2)]),
-        ("node 3 is not heard by node 1 alone", &[(3, 1)]),
-        ("nodes 1 and 2 do not reach each other and both see node 3", &[(1, 2), (2, 1)]),
+        ("node 1 cannot send", &[(1, 2), (1, 3)]),
+        ("node 2 cannot receive", &[(1, 2), (3, 2)]),
+        ("node 3 cannot send to node 1", &[(3, 1)]),
+        ("nodes 1 and 2 cannot reach each other, but both reach node 3", &[(1, 2), (2, 1)]),
     ];
     for (what, cuts) in cuts {
         cuts.iter().for_each(|(from, to)| bridge.cut_one_way(*from, *to));

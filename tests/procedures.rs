@@ -1,4 +1,4 @@
-//! Every procedure of `docs/SECURITY.md`, run on three secured nodes with the commands that the page has.
+//! Runs every procedure in `docs/SECURITY.md` on three secured nodes, using the commands from that page.
 
 mod page;
 
@@ -22,12 +22,12 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-const SECURING: &str = "Secure a cluster that runs";
+const SECURING: &str = "Secure a running cluster";
 const SYSLOG: u16 = 5514;
 const FORWARD: u16 = 5224;
 const WHOAMI: &[u8] = b"GET /api/v1/whoami HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
-/// The TLS settings of a client that shows the certificate `NAME.pem`, as the files are now.
+/// Returns the TLS settings of a client that presents `NAME.pem`, read from the current files.
 fn showing(shell: &Shell, name: &str) -> ClientConfig {
     let (certificate, key) = (shell.file(&format!("{name}.pem")), shell.file(&format!("{name}.key")));
     client_config(Some(&shell.file("tls/authority.pem")), Some((&certificate, &key))).unwrap()
@@ -40,7 +40,7 @@ fn url(shell: &Shell, node: u16, path: &str) -> String {
 async fn answers(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
     let client = Client::with(SOON, Credentials::new(showing(shell, "tls/admin")));
     for node in nodes {
-        wait_until(&format!("node {node} answers {path}"), SOON, async || {
+        wait_until(&format!("node {node} serves {path}"), SOON, async || {
             let answer = client.get(&url(shell, node, path)).await.map_err(|error| error.to_string());
             let log = || shell.read(&format!("node-{node}.log"));
             if answer.as_ref().is_ok_and(|answer| answer.status == 200) {
@@ -53,7 +53,7 @@ async fn answers(shell: &Shell, nodes: RangeInclusive<u16>, path: &str) {
     }
 }
 
-/// Which of the three nodes accept a certificate.
+/// Returns, for each of the three nodes, whether it accepts a certificate.
 async fn accepted(shell: &Shell, name: &str) -> Vec<bool> {
     let (client, mut accepted) = (Client::with(SOON, Credentials::new(showing(shell, name))), Vec::new());
     for node in 1..=3 {
@@ -62,7 +62,7 @@ async fn accepted(shell: &Shell, name: &str) -> Vec<bool> {
     accepted
 }
 
-/// Repeats a command until it prints `words` so many times.
+/// Repeats a command until its output contains `words` at least `times` times.
 async fn prints(shell: &Shell, command: &str, words: &str, times: usize) {
     wait_until(&format!("{command} prints {words}"), SOON, async || {
         let printed = shell.attempt(command).await?;
@@ -71,7 +71,7 @@ async fn prints(shell: &Shell, command: &str, words: &str, times: usize) {
     .await;
 }
 
-/// Stores a line with the first token of the page.
+/// Stores a line using the page's shipper token.
 async fn ship(shell: &mut Shell, line: &str) {
     shell.run(&format!("echo {line} > shop.log\nmillpond send shop.log --token-file shipper.token")).await;
 }
@@ -91,7 +91,7 @@ async fn is_answered(stream: &mut TlsStream<TcpStream>) -> bool {
 }
 
 async fn start(shell: &mut Shell) {
-    let heading = "From an empty folder to three secured nodes";
+    let heading = "Set up a secured cluster";
     let block = shell.take(heading);
     let (create, serve) = block.split_once('\n').unwrap();
     shell.run(create).await;
@@ -105,7 +105,8 @@ async fn start(shell: &mut Shell) {
     ship(shell, "first").await;
 }
 
-/// The examples of tokens, tenants and the audit. Settings are only checked: a node would contact the issuers that they name.
+/// Runs the examples for tokens, tenants and the audit log. TOML examples are only validated, because a running node would contact the
+/// issuers in them.
 async fn examples(shell: &mut Shell) {
     while shell.left[0].heading != "Renew certificates" {
         let block = shell.left.pop_front().unwrap();
@@ -120,7 +121,7 @@ async fn examples(shell: &mut Shell) {
     }
 }
 
-/// Opens one connection of each kind with the certificate for writing, and waits until node 1 serves them all.
+/// Opens one connection of each kind with the write certificate, and waits until node 1 serves them all.
 async fn open_streams(shell: &Shell) -> Vec<TlsStream<TcpStream>> {
     let entry = "MESSAGE=open journald\n_SYSTEMD_UNIT=a\n\n";
     let upload = format!(
@@ -158,28 +159,28 @@ async fn renew_and_revoke(shell: &mut Shell) {
     let check = shell.take("Revoke a certificate");
     prints(shell, &check, "revoked=2", 3).await;
     for mut stream in streams {
-        // The node closes the socket without TLS's last message, which is an error for the client.
-        drop(timeout(SOON, stream.read_to_end(&mut Vec::new())).await.expect("the connection ends"));
+        // The node closes the socket without a TLS `close_notify`, which the client reports as an error.
+        drop(timeout(SOON, stream.read_to_end(&mut Vec::new())).await.expect("the connection is closed"));
     }
-    timeout(SOON, async { while let Some(Ok(_)) = tail.next().await {} }).await.expect("the tail ends");
+    timeout(SOON, async { while let Some(Ok(_)) = tail.next().await {} }).await.expect("the tail is closed");
     bystander.write_all(WHOAMI).await.unwrap();
-    assert!(is_answered(&mut bystander).await, "the renewed certificate of the same name is not affected");
+    assert!(is_answered(&mut bystander).await, "the renewed certificate with the same name must still work");
     assert_eq!([accepted(shell, "tls/write").await, accepted(shell, "read").await], [[false; 3]; 2]);
     let audit = r#"millpond query '{service_name="millpond-audit"}' --tenant audit"#;
-    prints(shell, audit, "its certificate was revoked", 1).await;
+    prints(shell, audit, "the peer's certificate was revoked", 1).await;
 }
 
 async fn rotate(shell: &mut Shell) {
-    let heading = "Replace the authority";
+    let heading = "Rotate the CA";
     shell.run("cp tls/admin.pem tls/admin.key .").await;
     shell.next(heading).await;
     let check = shell.take(heading);
     prints(shell, &check, "authorities=2", 3).await;
     assert!(shell.attempt("millpond certs retire").await.unwrap_err().contains("certs renew"));
     let logs = "cat node-[123].log";
-    let changes = shell.run(logs).await.matches("certificates have changed").count();
-    assert!(!shell.next(heading).await.contains("write.pem"), "a revoked certificate is not renewed");
-    prints(shell, logs, "certificates have changed", changes + 3).await;
+    let changes = shell.run(logs).await.matches("reloaded the certificates").count();
+    assert!(!shell.next(heading).await.contains("write.pem"), "a revoked certificate must not be renewed");
+    prints(shell, logs, "reloaded the certificates", changes + 3).await;
     assert_eq!([accepted(shell, "admin").await, accepted(shell, "tls/admin").await], [[true; 3]; 2]);
     assert_eq!(accepted(shell, "tls/write").await, [false; 3]);
     ship(shell, "between").await;
@@ -193,7 +194,7 @@ async fn rotate(shell: &mut Shell) {
 async fn restore(shell: &mut Shell) {
     let heading = "Back up and restore";
     shell.run("millpond tenant set restored --retention 1d").await;
-    // The node that answers may not have applied the change yet.
+    // The node that responds may not have applied the change yet.
     prints(shell, "millpond tenant list", "restored", 1).await;
     let (tenants, tokens) = (shell.run("millpond tenant list").await, shell.run("millpond token list").await);
     shell.next(heading).await;
@@ -224,7 +225,7 @@ async fn replace_and_add(shell: &mut Shell) {
     }
     let member = Client::with(SOON, Credentials::new(showing(shell, "tls/read")));
     let said = member.get(&url(shell, 4, "/livez?format=json")).await.unwrap().text();
-    assert_eq!(said, r#"{"membership":"member"}"#, "a member does not describe itself to everybody");
+    assert_eq!(said, r#"{"membership":"member"}"#, "a member must not reveal its details to every client");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,7 +244,7 @@ async fn the_procedures_for_a_secured_cluster_work_as_written() {
     assert_eq!(shell.left.front().map(|block| block.heading), None, "a procedure is not tested");
 }
 
-/// Edits the file of each node and restarts it, one node after the other.
+/// Edits each node's file and restarts the node, one node at a time.
 async fn roll(world: &mut World, producers: &Producers, edit: impl Fn(u64, String) -> String) {
     for id in 1..=3 {
         let file = world.folder.path().join(format!("node-{id}.toml"));
@@ -286,21 +287,21 @@ async fn a_running_cluster_is_secured_as_written_and_loses_no_record() {
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_by_the_authority_that_the_key_belongs_to() {
+async fn certificates_are_renewed_by_the_ca_that_matches_the_key() {
     let directory = tempfile::tempdir().unwrap();
     let (free, _held) = reserve_ports(1).unwrap();
     let mut shell = Shell::new(directory.path(), [].into(), [(3101, free[0])].into());
     shell.run("mkdir other\nmillpond certs create\nmillpond certs create --cluster other/cluster.toml").await;
     let refused = shell.attempt("millpond certs revoke other/tls/admin.pem").await.unwrap_err();
-    assert!(refused.contains("append that authority's revocation list"), "{refused}");
+    assert!(refused.contains("append that CA's revocation list"), "{refused}");
     assert!(shell.attempt("millpond certs revoke tls/authority.pem").await.unwrap_err().contains("certs rotate"));
     shell.run("cp other/tls/authority.key tls/").await;
-    assert!(shell.attempt("millpond certs renew").await.unwrap_err().contains("belongs to no authority"));
+    assert!(shell.attempt("millpond certs renew").await.unwrap_err().contains("does not match any CA"));
     shell.run("cat other/tls/authority.pem >> tls/authority.pem\nmillpond certs renew").await;
     shell.run("cp tls/admin.pem tls/node-?.pem other/tls/").await;
     let listed = shell.run("millpond certs list --cluster other/cluster.toml").await;
     assert_eq!(listed.lines().filter(|line| line.ends_with("  valid")).count(), 4, "{listed}");
-    // The first authority now stands for an outside one, which a rotation must leave alone.
+    // The first CA plays the role of an external CA here, which a rotation must keep.
     shell
         .run("millpond certs rotate\nmillpond certs revoke tls/admin.pem\nmillpond certs renew\nmillpond certs retire")
         .await;

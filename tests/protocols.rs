@@ -1,10 +1,13 @@
-//! The protocols beside Loki's, against real nodes: what their senders hear, what is stored of them, and a leader's death among them.
+//! Tests the ingest protocols other than Loki's against real nodes: their responses, the stored records, and leader failover.
 //!
-//! Each file below `tests/golden/protocols` has a request above a line `---`, and below it the answer and the records that were stored. A
-//! request begins with a method and a path, or with the protocol of a port. `\xHH` stands for a byte. Files whose names hold `secured`,
-//! `limited` or `alone` go to a node that asks for a token, of a tenant past its rate, or without its majority.
+//! Each file in `tests/golden/protocols` has a request, a `---` line, and then the response and the stored records. A request starts with a
+//! method and a path, or with the protocol of a listener. `\xHH` is a raw byte. The file name selects the scenario:
 //!
-//! With `GOLDEN=write` the answers are written anew: read the difference before you commit it.
+//! - `secured`: the node requires a token.
+//! - `limited`: the tenant is over its rate limit.
+//! - `alone`: the node has no quorum.
+//!
+//! `GOLDEN=write` regenerates the responses. Review the diff before you commit it.
 
 mod heartbeat;
 mod losses;
@@ -31,7 +34,7 @@ const STREAMS: [ListenerProtocol; 4] = [Syslog, Forward, Gelf, JsonLines];
 const HEADERS: [&str; 6] =
     ["content-type", "retry-after", "grpc-status", "grpc-message", "grpc-status-details-bin", "x-elastic-product"];
 
-/// Nodes with one shard that listen for these protocols too. Nothing runs yet.
+/// Prepares a single-shard cluster with listeners for these protocols, without starting it.
 fn listening(nodes: u64, settings: &str, protocols: &[ListenerProtocol]) -> (World, Ports) {
     let mut world = World::prepare_shards(nodes, 1, "", "");
     let ports = Ports::of(&world.cluster);
@@ -60,14 +63,14 @@ fn escaped(bytes: &[u8]) -> String {
     bytes.iter().map(one).collect()
 }
 
-/// What a sender hears.
+/// Sends a golden request, and returns the formatted response.
 async fn heard(world: &World, ports: &Ports, request: &str) -> String {
     let (head, body) = request.split_once("\n\n").unwrap_or((request, ""));
     let (mut lines, body) = (head.lines(), unescaped(body));
     let first = lines.next().unwrap();
     let Some((method, path)) = first.split_once(' ') else {
         let protocol = STREAMS.into_iter().find(|protocol| protocol.name() == first).unwrap();
-        // A node that closes a connection unread resets it.
+        // If the node closes a connection with unread data, the connection is reset.
         let answer = exchange(&ports.address(protocol, 1), &body).await.unwrap_or_default();
         return format!("closed after \"{}\"\n", escaped(&answer));
     };
@@ -79,7 +82,7 @@ async fn heard(world: &World, ports: &Ports, request: &str) -> String {
     format!("{}\n{}\n{}\n", answer.status.as_u16(), shown.collect::<String>(), escaped(&answer.body).trim_end())
 }
 
-/// The records from an offset on, which is moved behind them. A time of intake is written `now`.
+/// Formats the records from offset `from` onward, and advances `from` past them. A timestamp assigned at ingest is shown as `now`.
 async fn stored(world: &World, from: &mut usize) -> String {
     let mut shown = String::new();
     for line in world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text().lines() {
@@ -100,7 +103,7 @@ async fn play(world: &World, ports: &Ports, scene: &str) {
         |name: &str| ["secured", "limited", "alone"].into_iter().find(|word| name.contains(word)).unwrap_or_default();
     files.retain(|file| scene_of(file.file_name().unwrap().to_str().unwrap()) == scene);
     files.sort();
-    assert!(files.len() >= 6, "the golden files are there");
+    assert!(files.len() >= 6, "golden files are missing");
     let mut offset = 0;
     let wait = regex::Regex::new(r"(retry-after: |again in |details-bin: )[\w+/]+").unwrap();
     for file in files {
@@ -110,7 +113,7 @@ async fn play(world: &World, ports: &Ports, scene: &str) {
         if scene.is_empty() {
             answer += &stored(world, &mut offset).await;
         } else if scene == "limited" {
-            // How long it must wait goes by the clock.
+            // The retry delay depends on the clock.
             answer = wait.replace_all(&answer, "${1}N").into_owned();
         }
         if std::env::var("GOLDEN").is_ok_and(|value| value == "write") {
@@ -122,14 +125,14 @@ async fn play(world: &World, ports: &Ports, scene: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_request_gets_its_golden_answer_and_leaves_its_golden_records() {
+async fn every_request_gets_its_golden_response_and_stores_its_golden_records() {
     let (mut world, ports) = listening(1, "", &STREAMS);
     world.start_all().await;
-    // Partial successes need a tenant whose records are refused.
+    // The partial success cases need a tenant whose records are rejected.
     world.run(&["tenant", "set", "full", "--streams", "0", "--node", &world.url(1)]).await;
     play(&world, &ports, "").await;
     world.run(&["tenant", "set", "slow", "--rate", "10B", "--node", &world.url(1)]).await;
-    wait_until("the tenant is past its rate", SOON, || async {
+    wait_until("the tenant is over its rate limit", SOON, || async {
         let answer = world.post_with(1, "/api/v1/records", &[("x-scope-orgid", "slow")], "x".repeat(100_000)).await;
         (answer.status == 429).then_some(()).ok_or(answer.text())
     })
@@ -138,24 +141,24 @@ async fn every_request_gets_its_golden_answer_and_leaves_its_golden_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_idle_ports_waits_for_nobody_when_it_stops() {
+async fn idle_listeners_do_not_delay_shutdown() {
     let (mut world, _) = listening(1, "", &STREAMS);
     world.start_all().await;
     assert!(world.cluster.node(1).terminate(SOON).await.unwrap().success());
     let said = world.cluster.node(1).log_tail();
-    assert!(!said.contains("are cut off"), "{said}");
+    assert!(!said.contains("did not finish in time"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_its_cluster_tells_each_protocol_to_send_again() {
+async fn a_node_without_a_quorum_returns_a_retryable_error_on_each_protocol() {
     let (mut world, ports) = listening(3, "", &[]);
     world.cluster.node(1).start().unwrap();
-    wait_until("it listens", SOON, || world.who(1)).await;
+    wait_until("the node listens", SOON, || world.who(1)).await;
     play(&world, &ports, "alone").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_asks_who_sends_stores_nothing_of_strangers() {
+async fn a_node_that_requires_authentication_stores_nothing_from_unauthenticated_senders() {
     let (mut world, ports) = listening(1, "", &[]);
     let key = world.cluster.nodes[0].data.with_extension("key");
     std::fs::write(&key, "right").unwrap();
@@ -169,10 +172,10 @@ async fn a_node_that_asks_who_sends_stores_nothing_of_strangers() {
     assert!(escaped(&exchange(&forward, &ping).await.unwrap()).contains("PONG\\xc2\\xb7the shared key is wrong"));
     drop(exchange(&forward, &[&record[..], &record].concat()).await);
     let (admin, url) = (world.cluster.nodes[0].data.join("admin.key"), world.url(1));
-    let all = wait_until("the audit tells of them", SOON, || async {
+    let all = wait_until("the audit log records the rejections", SOON, || async {
         let (query, admin) = ("{service_name=~\".+\"}", admin.to_str().unwrap());
         let all = world.run(&["query", query, "--tenant", "audit|fake", "--node", &url, "--token-file", admin]).await;
-        if all.contains("no PING") && all.contains("no client certificate") { Ok(all) } else { Err(all) }
+        if all.contains("no PING") && all.contains("presented no certificate") { Ok(all) } else { Err(all) }
     })
     .await;
     assert!(!all.contains("stranger"), "{all}");
@@ -183,7 +186,7 @@ fn body(dialect: Dialect, texts: &[String]) -> bytes::Bytes {
     dialect.encode(&texts.iter().map(String::as_str).map(sample).collect::<Vec<_>>())
 }
 
-/// Sends requests until `ends`, each until it is answered, to one of these nodes after the other. Gives all texts.
+/// Sends requests round-robin to `nodes` until `ends` is set, and retries each until it succeeds. Returns all lines that were sent.
 async fn sender(
     world: &(Ports, millpond_client::http::Client),
     dialect: Dialect,
@@ -194,9 +197,9 @@ async fn sender(
     while !ends.get() {
         let texts: Vec<String> = (all.len()..all.len() + 10).map(|at| format!("{dialect:?} {at}")).collect();
         let body = body(dialect, &texts);
-        // Each is sent twice, as by a client whose first answer was lost. Syslog has no answer to lose.
+        // Send each request twice, as a client would after a lost response. Syslog has no responses, so it is sent once.
         for _ in 0..if dialect == Dialect::Syslog { 1 } else { 2 } {
-            wait_until("it is stored", SOON, || {
+            wait_until("the request is stored", SOON, || {
                 let sent = world.0.send(&world.1, dialect, *nodes.next().unwrap(), body.clone());
                 async { sent.await.map_err(|error| error.to_string()) }
             })
@@ -209,7 +212,7 @@ async fn sender(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_is_killed_while_every_protocol_sends_and_all_is_stored_once() {
+async fn every_protocol_stores_each_record_once_across_a_leader_failure() {
     let (mut world, ports) = listening(3, "", &[Syslog, Forward, Gelf, SyslogUdp, GelfUdp]);
     world.start_all().await;
     let leader = world.led_shards().await[0].leader.unwrap();
@@ -220,7 +223,7 @@ async fn a_leader_is_killed_while_every_protocol_sends_and_all_is_stored_once() 
     });
     let all_go_on = async || {
         answered.iter().for_each(|count| count.set(0));
-        wait_until("all are answered", SOON, || async {
+        wait_until("every sender makes progress", SOON, || async {
             answered.iter().all(|count| count.get() > 3).then_some(()).ok_or(format!("{answered:?}"))
         })
         .await;
@@ -245,7 +248,7 @@ async fn a_leader_is_killed_while_every_protocol_sends_and_all_is_stored_once() 
     sent.extend(unanswered);
     sent.push("with an id".to_owned());
     sent.sort();
-    wait_until("each is stored once", SOON, || async {
+    wait_until("each record is stored once", SOON, || async {
         let mut found = world.shard_lines(survivor, 0, Source::Leader).await.map_err(|error| error.to_string())?;
         found.sort();
         (found == sent).then_some(()).ok_or(format!("{} of {}", found.len(), sent.len()))
@@ -254,7 +257,7 @@ async fn a_leader_is_killed_while_every_protocol_sends_and_all_is_stored_once() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_syslog_is_not_read_and_fluent_not_acknowledged_until_it_is_back() {
+async fn without_a_quorum_syslog_gets_backpressure_and_fluent_acknowledgements_are_delayed() {
     let (mut world, ports) = listening(3, "", &STREAMS);
     world.start_all().await;
     [2, 3].into_iter().for_each(|id| world.cluster.node(id).kill().unwrap());
@@ -266,9 +269,9 @@ async fn without_a_majority_syslog_is_not_read_and_fluent_not_acknowledged_until
         tokio::time::timeout(Duration::from_secs(3), syslog.write(&line.as_bytes()[written % line.len()..])).await
     {
         written += bytes.unwrap();
-        assert!(written < 48 << 20, "the node reads what it cannot store");
+        assert!(written < 48 << 20, "the node keeps reading data that it cannot store");
     }
-    assert!(fluent.try_read(&mut [0]).is_err(), "it is neither acknowledged nor closed");
+    assert!(fluent.try_read(&mut [0]).is_err(), "the chunk must not be acknowledged, and the connection must stay open");
     world.start_all().await;
     assert_eq!(fluent.read_u8().await.unwrap(), 0x81);
     syslog.write_all(&line.as_bytes()[written % line.len()..]).await.unwrap();
@@ -278,7 +281,7 @@ async fn without_a_majority_syslog_is_not_read_and_fluent_not_acknowledged_until
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_journal_beyond_the_size_of_a_request_is_stored_once_although_its_upload_broke_off() {
+async fn a_journal_over_the_request_limit_is_stored_once_after_an_interrupted_upload() {
     let (mut world, ports) = listening(1, "", &[]);
     world.start_all().await;
     let texts: Vec<String> = (0..2_000).map(|at| format!("{at} {}", "history ".repeat(1_200))).collect();
@@ -291,7 +294,7 @@ async fn a_journal_beyond_the_size_of_a_request_is_stored_once_although_its_uplo
     drop(
         exchange(world.url(1).trim_start_matches("http://"), &[head.as_bytes(), &journal[..5_000_000]].concat()).await,
     );
-    assert!(!world.leader_lines(1, 0).await.is_empty(), "it is stored piece by piece");
+    assert!(!world.leader_lines(1, 0).await.is_empty(), "the upload must be stored incrementally");
     ports.send(&world.client, Dialect::Journald, 1, journal.clone()).await.unwrap();
     assert!(world.leader_lines(1, 0).await == texts);
     assert_eq!(world.post(1, "/_bulk", "application/json", journal).await.status, 413);

@@ -1,5 +1,4 @@
-//! Queries as their clients meet them: a client that leaves, shards without a leader, many clients beside ingest, and
-//! the commands that search.
+//! Queries from the client's side: cancellation, leaderless shards, many clients during ingest, and the search commands.
 
 use std::process::Output;
 use std::sync::Arc;
@@ -15,21 +14,21 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{Load, Producers, SOON, World, now, wait_until};
 
-/// How often a client leaves.
+/// The number of times that a client disconnects.
 const TIMES: usize = 20;
-/// Megabytes that such a query reads: seconds of work for a debug build, and far from a query's deadline where other tests run
-/// beside it on a slow machine.
+/// The megabytes that a slow query reads. This takes seconds in a debug build, but stays well within the query deadline on a slow, busy
+/// host.
 const BULK: usize = 8;
 /// Longer than any query may take.
 const PATIENCE: Duration = Duration::from_secs(70);
-/// Expensive for each record, so that a few megabytes are much work.
+/// A query with a high cost per record, so that a few megabytes take a long time.
 const SLOW: &str = r#"sum(count_over_time({app="bulk"} | logfmt | line_format "{{ regexReplaceAll \"([a-z]+)=([0-9]+)\" .msg \"${2}-${1}\" | upper }}" |~ "NOTHING[0-9]+$" [2h]))"#;
 
 fn escaped(text: &str) -> String {
     text.bytes().fold(String::new(), |out, byte| format!("{out}%{byte:02x}"))
 }
 
-/// The path of a query over the last hour.
+/// Returns the path of a range query over the last hour.
 fn range(query: &str) -> String {
     let now = now();
     let start = now - 3_600_000_000_000;
@@ -37,7 +36,7 @@ fn range(query: &str) -> String {
 }
 
 impl World {
-    /// Stores about so many megabytes of logfmt in many streams.
+    /// Stores about `megabytes` MB of logfmt lines, in one stream per megabyte.
     async fn store_bulk(&self, megabytes: usize) {
         let mut pusher = Pusher::new(self.client.clone(), self.running(), 0, SOON);
         let words: String = (0..100).map(|at| format!("key={at} ")).collect();
@@ -50,7 +49,7 @@ impl World {
         }
     }
 
-    /// The queries of clients and the scans that run on a node.
+    /// Returns the numbers of client queries and of scans that are running on a node.
     async fn running_on(&self, id: u64) -> (u64, u64) {
         let metrics = self.get(id, "/metrics").await.text();
         let gauge = |name: &str| {
@@ -60,7 +59,7 @@ impl World {
         (gauge("millpond_queries_running"), gauge("millpond_scans_running"))
     }
 
-    /// What queries hold on a node, and may hold, in bytes.
+    /// Returns the memory that queries use on a node, and their limit, in bytes.
     async fn held_on(&self, id: u64) -> (u64, u64) {
         let metrics = self.get(id, "/metrics").await.text();
         let gauge = |name: &str| {
@@ -70,7 +69,7 @@ impl World {
         (gauge("millpond_memory_used_bytes"), gauge("millpond_memory_planned_bytes"))
     }
 
-    /// A client that asks a node and reads nothing of what it answers.
+    /// Sends a request without reading the response.
     async fn ask_unread(&self, id: u64, path: &str) -> TcpStream {
         let address = self.url(id).replace("http://", "");
         let mut socket = TcpStream::connect(&address).await.unwrap();
@@ -78,7 +77,7 @@ impl World {
         socket
     }
 
-    /// How long each of some queries takes that find next to nothing.
+    /// Runs a small query `times` times, and returns the sorted latencies.
     async fn ask_little(&self, id: u64, times: usize) -> Vec<Duration> {
         let mut took = Vec::new();
         for _ in 0..times {
@@ -91,15 +90,15 @@ impl World {
         took
     }
 
-    /// How long after a moment each node was first seen with nothing running; they are asked without a pause, so what is
-    /// measured is more than what it took by one question at most.
+    /// Returns, for each node, the time from `moment` until it was first seen idle. The nodes are polled continuously, so the error is at
+    /// most one request.
     async fn quiet_since(&self, moment: Instant) -> [Duration; 3] {
         let quiet = async |id| {
             while self.running_on(id).await != (0, 0) {}
             moment.elapsed()
         };
         let all = async { <[Duration; 3]>::from(tokio::join!(quiet(1), quiet(2), quiet(3))) };
-        timeout(SOON, all).await.expect("nothing runs any more")
+        timeout(SOON, all).await.expect("all queries and scans stop")
     }
 
     async fn running_anywhere(&self) -> Vec<(u64, u64)> {
@@ -112,7 +111,7 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_over_heads_ends_on_all_nodes_when_its_client_leaves() {
+async fn a_query_over_heads_is_cancelled_on_all_nodes_when_its_client_disconnects() {
     let world = World::start(3, "").await;
     world.led_shards().await;
     world.store_bulk(BULK).await;
@@ -120,7 +119,7 @@ async fn a_query_over_heads_ends_on_all_nodes_when_its_client_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_over_segments_ends_on_all_nodes_when_its_client_leaves() {
+async fn a_query_over_segments_is_cancelled_on_all_nodes_when_its_client_disconnects() {
     let world = World::start(3, "\n[limits]\nhead_age_max = \"1s\"\n").await;
     world.led_shards().await;
     world.store_bulk(BULK).await;
@@ -135,7 +134,7 @@ async fn a_query_over_segments_ends_on_all_nodes_when_its_client_leaves() {
     clients_leave(&world).await;
 }
 
-/// Measures how long after its client has left a query runs, again and again.
+/// Repeatedly measures how long a query keeps running after its client disconnects.
 async fn clients_leave(world: &World) {
     let client = Client::new(PATIENCE);
     let began = Instant::now();
@@ -146,7 +145,7 @@ async fn clients_leave(world: &World) {
     let (mut here, mut anywhere) = (Vec::new(), Vec::new());
     for _ in 0..TIMES {
         let socket = world.ask_unread(1, &range(SLOW)).await;
-        wait_until("the query runs, on other nodes as well", SOON, || async {
+        wait_until("the query runs on all nodes", SOON, || async {
             let running = world.running_anywhere().await;
             let scanning = running.iter().filter(|(_, scans)| *scans > 0).count();
             if running[0].0 == 1 && scanning == 3 { Ok(()) } else { Err(format!("{running:?}")) }
@@ -161,24 +160,24 @@ async fn clients_leave(world: &World) {
     let metrics = world.get(1, "/metrics").await.text();
     let counted = |line: &&str| line.contains("kind=\"range\"") && line.ends_with(&format!(" {TIMES}"));
     let left = metrics.lines().filter(|line| line.contains("status=\"499\"")).any(|line| counted(&line));
-    assert!(left, "they were cancelled, not answered: {metrics}");
+    assert!(left, "the queries must be counted as cancelled: {metrics}");
     let [here, anywhere] = [here, anywhere].map(|mut times| {
         times.sort_unstable();
         times
     });
     let median = anywhere[TIMES / 2];
     println!(
-        "the whole query took {took:?}; after its client had left, nothing of it ran on the node asked after {:?}, on any \
-         node after {median:?} (medians of {TIMES}), the last after {:?}",
+        "the full query took {took:?}; after a disconnect it stopped on the coordinator in {:?} and on all nodes in {median:?} \
+         (medians of {TIMES}); the slowest took {:?}",
         here[TIMES / 2],
         anywhere[TIMES - 1]
     );
-    // Measured at rest it is a few tens of milliseconds; a machine that does other things as well is let have its time.
+    // An idle host takes a few tens of milliseconds. The limit allows for a busy one.
     assert!(median < Duration::from_secs(1).min(took / 2), "{anywhere:?} of {took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_do_not_read_hold_no_more_than_queries_may_and_keep_nobody_waiting() {
+async fn clients_that_do_not_read_stay_within_the_query_memory_limit_and_block_no_other_query() {
     let world = World::start(1, "").await;
     world.store(1, r#"{app="little"}"#, &["a few words".to_owned()]).await;
     let long: Vec<String> = (0..30).map(|number| format!("{number} {}", "long ".repeat(40_000))).collect();
@@ -203,7 +202,7 @@ async fn clients_that_do_not_read_hold_no_more_than_queries_may_and_keep_nobody_
     assert!(most > 30 << 20 && resident < limits::MEMORY_BYTES, "{most} {resident}");
     assert!(took[took.len() / 2] < Duration::from_millis(500), "{took:?}");
     drop(clients);
-    wait_until("all is given back", SOON, || async {
+    wait_until("all query memory is released", SOON, || async {
         let (held, _) = world.held_on(1).await;
         if held == 0 { Ok(()) } else { Err(held.to_string()) }
     })
@@ -211,7 +210,7 @@ async fn clients_that_do_not_read_hold_no_more_than_queries_may_and_keep_nobody_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_query_does_not_wait_for_heavy_ones_and_no_more_run_than_may() {
+async fn a_small_query_does_not_wait_for_heavy_ones_and_the_concurrency_limit_holds() {
     let world = World::start(1, "\n[limits]\nqueries_running_max = 2\n").await;
     world.store(1, r#"{app="little"}"#, &["a few words".to_owned()]).await;
     world.store_bulk(2 * BULK).await;
@@ -231,11 +230,11 @@ async fn a_small_query_does_not_wait_for_heavy_ones_and_no_more_run_than_may() {
         assert!(running.0 <= 2 && running.1 > 0, "{running:?}");
     }
     took.sort_unstable();
-    println!("a small query takes {:?} beside 8 heavy ones, at most {:?}", took[10], took[19]);
+    println!("a small query takes {:?} alongside 8 heavy ones, at most {:?}", took[10], took[19]);
     assert!(took[10] < Duration::from_millis(500), "{took:?}");
 }
 
-/// The shard that an error names.
+/// Returns the shard that an error message mentions.
 fn named_shard(answer: &Answer) -> Option<u32> {
     let text = answer.text();
     let (_, rest) = text.split_once("shard-")?;
@@ -243,7 +242,7 @@ fn named_shard(answer: &Answer) -> Option<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_query_over_shards_without_a_leader_fails_soon_and_names_one() {
+async fn a_query_over_leaderless_shards_fails_quickly_and_names_a_shard() {
     let mut world = World::start(3, "").await;
     world.store(3, r#"{app="x"}"#, &["here".to_owned()]).await;
     for id in [1, 2] {
@@ -257,7 +256,7 @@ async fn a_query_over_shards_without_a_leader_fails_soon_and_names_one() {
         println!("{took:?}: {}", answer.text());
         assert!(matches!(answer.status.as_u16(), 503 | 504), "{}: {}", answer.status, answer.text());
         assert!(named_shard(&answer).is_some_and(|shard| shard < limits::SHARDS), "{}", answer.text());
-        assert!(took < Duration::from_secs(10), "within its deadline of {:?}: {took:?}", limits::QUERY_DEADLINE);
+        assert!(took < Duration::from_secs(10), "the query must fail well within its deadline of {:?}: {took:?}", limits::QUERY_DEADLINE);
     }
     let path = format!("{}&partial=true", range(r#"{app="x"}"#));
     let partial = client.get(&format!("{}{path}", world.url(3))).await.unwrap();
@@ -266,7 +265,7 @@ async fn a_query_over_shards_without_a_leader_fails_soon_and_names_one() {
     assert_eq!(partial["warnings"].as_array().unwrap().len(), limits::SHARDS as usize, "{partial}");
 }
 
-/// Asks again and again until it is stopped; how many answers there were, or the first that was not one.
+/// Runs queries until `stop` is set. Returns the number of successful responses, or the first error.
 async fn ask_on(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicBool>) -> Result<u64, String> {
     let queries = [
         r#"{service_name="producer"}"#.to_owned(),
@@ -280,7 +279,7 @@ async fn ask_on(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicB
         if stop.load(Ordering::SeqCst) {
             break;
         }
-        // All clients ask the same node at a time.
+        // All clients use the same node in a given round.
         let node = &nodes[round % nodes.len()];
         let query = &queries[(at + round) % queries.len()];
         let url = format!("{node}{}", range(query));
@@ -294,7 +293,7 @@ async fn ask_on(client: Client, nodes: Vec<String>, at: usize, stop: Arc<AtomicB
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sixty_four_clients_beside_ingest_are_all_answered_and_no_node_passes_its_memory() {
+async fn sixty_four_query_clients_succeed_during_ingest_within_the_memory_limit() {
     const CLIENTS: usize = 64;
     let world = World::start(3, "").await;
     world.led_shards().await;
@@ -314,8 +313,8 @@ async fn sixty_four_clients_beside_ingest_are_all_answered_and_no_node_passes_it
     }
     let held: Vec<u64> = world.cluster.nodes.iter().map(|node| node.resident_bytes().unwrap().1).collect();
     let produced = producers.stop().await;
-    println!("{} answers to {CLIENTS} clients; the most memory of each node: {held:?}", answers.iter().sum::<u64>());
-    assert!(answers.iter().all(|count| *count > 0), "every client was answered: {answers:?}");
+    println!("{} responses to {CLIENTS} clients; peak memory per node: {held:?}", answers.iter().sum::<u64>());
+    assert!(answers.iter().all(|count| *count > 0), "every client must get a response: {answers:?}");
     assert!(held.iter().all(|held| *held < limits::MEMORY_BYTES), "{held:?}");
     world.verify(&produced).await;
 }
@@ -324,7 +323,7 @@ fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// A node with four records, in two streams of two levels.
+/// Starts a node with four records in two streams, one per log level.
 async fn with_records() -> World {
     let world = World::start(1, "").await;
     for (level, lines) in [("error", &["one", "two"]), ("info", &["three", "four"])] {
@@ -335,7 +334,7 @@ async fn with_records() -> World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_is_shown_as_lines_as_a_table_as_a_chart_or_as_it_came() {
+async fn results_are_printed_as_lines_a_table_a_chart_or_json() {
     let world = with_records().await;
     let url = world.url(1);
     let query = async |arguments: &[&str]| {
@@ -364,13 +363,13 @@ async fn an_answer_is_shown_as_lines_as_a_table_as_a_chart_or_as_it_came() {
     assert_eq!(
         head(&table),
         ["time", "series", "value"],
-        "a pipe gets a table, with a row for each series of one point"
+        "piped output must be a table, with one row per single-point series"
     );
     assert!(table.lines().last().unwrap().ends_with(" 2"), "{table}");
-    // What was stored now is in the windows of several points that look ahead.
+    // With a negative offset, the windows of several points include the records that were just stored.
     let ahead = r#"sum by (level) (count_over_time({service_name="x"}[1h] offset -1h))"#;
     let table = query(&[ahead, "--step", "15m"]).await;
-    assert_eq!(head(&table), ["time", r#"{level="error"}"#, r#"{level="info"}"#], "and a column for each of several");
+    assert_eq!(head(&table), ["time", r#"{level="error"}"#, r#"{level="info"}"#], "series with several points must get one column each");
     assert!(table.lines().last().unwrap().ends_with(" 2"), "{table}");
     let lines = query(&[numbers, "--step", "30m", "--output", "lines"]).await;
     assert!(lines.lines().last().unwrap().ends_with(r#"{level="info"} 2"#), "{lines}");
@@ -382,12 +381,12 @@ async fn an_answer_is_shown_as_lines_as_a_table_as_a_chart_or_as_it_came() {
     assert!(one.starts_with(&format!("{sum}\n")) && one.contains("max 4  last 4 at "), "{one}");
     for wrong in [&[records, "--output", "chart"][..], &[numbers, "--instant", "--output", "chart"]] {
         let arguments = [&["query", "--node", url.as_str()][..], wrong].concat();
-        assert!(world.run_in_vain(&arguments).await.contains("a chart is of numbers"));
+        assert!(world.run_in_vain(&arguments).await.contains("a chart requires a"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_search_that_finds_nothing_fails_where_it_is_asked_to() {
+async fn an_empty_search_fails_only_with_fail_empty() {
     let world = with_records().await;
     let url = world.url(1);
     let code = async |arguments: &[&str]| {
@@ -426,7 +425,7 @@ async fn labels_and_series_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_explanation_names_the_replicas_and_what_they_read() {
+async fn explain_lists_the_replicas_and_their_read_statistics() {
     let world = World::start(3, "").await;
     world.led_shards().await;
     let stored = world.store(1, r#"{app="x"}"#, &["here".to_owned()]).await;
@@ -449,5 +448,5 @@ async fn an_explanation_names_the_replicas_and_what_they_read() {
     assert!(told.contains(&format!("  shard-{}, leader on node ", stored[0])), "{told}");
     assert!(told.contains("15 shards with nothing stored"), "{told}");
     let plain = world.get(2, &range(query)).await.text();
-    assert!(!plain.contains("explain"), "only where it is asked for: {plain}");
+    assert!(!plain.contains("explain"), "the explanation must appear only on request: {plain}");
 }

@@ -1,5 +1,5 @@
-//! Nodes that go for good, nodes that come, and a node that is emptied: what they held is where it belongs, under load,
-//! and nobody who sends notices more than one attempt that failed.
+//! Loses, adds and drains nodes under load. Their replicas must move to the right nodes, and a drain may cost a client at most one failed
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,27 +8,27 @@ use crate::harness::{Load, Producers, REHOMED_WITHIN, SOON, Watch, World, wait_u
 use millpond_actors::testbed::observe;
 use tokio::time::Instant;
 
-/// After how long what a node held is moved.
+/// The grace period before the replicas of a lost node are moved.
 const GRACE: &str = "rehome_after = \"5s\"\n";
-/// Heads are sealed while the test runs, so that logs are trimmed and segments must be copied.
+/// Seals heads during the test, so that Raft logs are trimmed and new replicas must fetch segments.
 const SEAL_EARLY: &str = "[limits]\nhead_age_max = \"2s\"\n";
-/// How many replicas, or leaders, one node may have more than another once shares are even.
+/// The largest difference in replica or leader count between the nodes of a balanced cluster.
 const SPREAD_MAX: usize = 2;
-/// The longest that a request may take, first attempt to acknowledgement, while a node is emptied and leaves.
+/// The longest that a request may take, from first attempt to acknowledgement, while a node is drained and removed.
 const UNNOTICED: Duration = Duration::from_secs(5);
 
-/// What the command line must have shown of moves: a name, the command, and what a line of it holds.
+/// The CLI output expected during moves: a description, and the command name and substrings that one line must contain.
 const SHOWN: [(&str, &[&str]); 4] = [
     ("the placer's moves in the tree", &["tree", "moves=shard-", "(rehome): "]),
-    ("a copy in the tree", &["tree", "copy="]),
+    ("a transfer in the tree", &["tree", "copy="]),
     ("the moves of `node list`", &["node list", "move ", "(rehome): "]),
     ("the moves of `status`", &["status", "move ", "(rehome): "]),
 ];
 
 impl World {
-    /// Waits until no node has more replicas or leaders than another, but for a few.
+    /// Waits until replica and leader counts differ by at most [`SPREAD_MAX`] between nodes, and no move is in progress.
     async fn even(&self, ask: u64, on: &BTreeSet<u64>) {
-        wait_until("replicas and leaders are even", REHOMED_WITHIN, || async {
+        wait_until("replicas and leaders are balanced", REHOMED_WITHIN, || async {
             let shards = observe::shards(&self.client, &self.url(ask)).await.map_err(|error| error.to_string())?;
             let none: BTreeMap<u64, usize> = on.iter().map(|node| (*node, 0)).collect();
             let (mut replicas, mut leaders) = (none.clone(), none);
@@ -46,14 +46,14 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_node_is_made_up_for_a_new_one_gets_its_share_and_one_is_emptied_and_leaves() {
+async fn replicas_move_when_a_node_is_lost_added_or_drained() {
     let mut world = World::prepare_shards(4, 8, SEAL_EARLY, GRACE);
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::even());
     producers.all_progress(SOON).await;
     let began = Instant::now();
 
-    // For good, under load.
+    // Lose node 2 permanently, under load.
     world.cluster.node(2).kill().unwrap();
     let watch = Watch::start(world.running());
     producers.all_progress(SOON).await;
@@ -63,32 +63,32 @@ async fn a_lost_node_is_made_up_for_a_new_one_gets_its_share_and_one_is_emptied_
         let sample = shown.iter().find(|line| words.iter().all(|word| line.contains(word)));
         println!("{what}: {}", sample.unwrap_or_else(|| panic!("{what} was never shown: {shown:#?}")));
     }
-    println!("made up for after {:?}", began.elapsed());
+    println!("re-replicated after {:?}", began.elapsed());
     producers.all_progress(SOON).await;
 
-    // A fifth comes, and the lost one is struck off the roll.
+    // Add a fifth node, and remove the lost one from the membership.
     let fifth = world.newcomer();
     world.cluster.node(fifth).start().unwrap();
     let (to, new) = (world.url(1), world.url(fifth));
-    wait_until("the new node answers", SOON, || world.who(fifth)).await;
+    wait_until("the new node responds", SOON, || world.who(fifth)).await;
     println!("{}", world.run(&["node", "add", &new, "--to", &to]).await);
     println!("{}", world.run(&["rebalance", "--node", &to]).await);
     world.even(1, &[1, 3, 4, 5].into()).await;
-    println!("even after {:?}", began.elapsed());
+    println!("balanced after {:?}", began.elapsed());
     println!("{}", world.run(&["node", "remove", "2", "--node", &to]).await);
     producers.all_progress(SOON).await;
 
-    // The third is emptied and leaves.
+    // Drain and remove node 3.
     producers.worst();
     println!("{}", world.run(&["node", "drain", "3", "--node", &to]).await);
     println!("{}", world.run(&["node", "remove", "3", "--node", &to]).await);
     producers.all_progress(SOON).await;
-    // It hears that it was removed, and ends as a node whose data folder no cluster has.
+    // The node learns that it was removed, and exits because its data directory no longer belongs to a cluster.
     let status = world.cluster.node(3).exit(SOON).await.unwrap();
     assert_eq!(status.code(), Some(76), "{}", world.cluster.node(3).log_tail());
     producers.all_progress(SOON).await;
     let worst = producers.worst();
-    println!("{:?} after the loss; while the node was emptied and left: {worst:?}", began.elapsed());
+    println!("{:?} after the loss; worst request during the drain and removal: {worst:?}", began.elapsed());
     world.all_homed(1, 3, &[1, 4, 5].into()).await;
     let produced = producers.stop().await;
     world.verify(&produced).await;

@@ -1,9 +1,9 @@
-//! Compatibility with released builds. This build opens what they stored and restores their backups. A cluster of a release is
-//! upgraded node by node under load, and back, and nothing is written that the release misreads.
+//! Compatibility with released builds. This build must open their data directories and restore their backups. A cluster that runs a release
+//! is upgraded and downgraded node by node under load, and nothing may be written that the release would misread.
 //!
 //! `released/release.rs` lists the releases and describes their fixtures.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
 
 mod harness;
 #[path = "released/release.rs"]
@@ -29,9 +29,9 @@ use millpond_client::http::{Answer, Client};
 use release::{RELEASES, Release, old_binaries, this_build};
 use serde_json::{Value, json};
 
-/// How long a request may take while nodes are stopped in an orderly way, one after the other.
+/// The longest that a request may take during a graceful rolling restart.
 const UNNOTICED: Duration = Duration::from_secs(5);
-/// Streams of one tenant in a shard, at most.
+/// The maximum number of streams per tenant in a shard.
 const STREAMS_MAX: usize = millpond::limits::STREAMS_PER_TENANT_MAX;
 const PUSH: &str = "/loki/api/v1/push";
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -43,7 +43,7 @@ impl World {
         serde_json::from_slice(&response.body).unwrap()
     }
 
-    /// The records of node 1, by shard and offset, without those of the audit log.
+    /// Returns the records of node 1 by shard and offset, excluding the audit log.
     async fn records(&self, shards: u32) -> Vec<Value> {
         let mut records = Vec::new();
         for shard in 0..shards {
@@ -67,13 +67,13 @@ impl World {
     }
 }
 
-/// What a record holds, wherever it is stored.
+/// Returns the content of a record, without its shard and offset.
 fn content(record: &Value) -> String {
     json!(["timestamp", "tenant", "labels", "metadata", "line"].map(|key| &record[key])).to_string()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_release_stored_opens_whole() {
+async fn the_data_directory_of_a_release_opens_with_all_records() {
     for release in &RELEASES {
         let mut world = release.stored();
         world.switch_to(1, this_build()).await;
@@ -87,7 +87,7 @@ async fn what_a_release_stored_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_backup_of_a_release_is_restored_whole() {
+async fn the_backup_of_a_release_is_restored_with_all_records() {
     for release in &RELEASES {
         let Some(backed_up) = release.backed_up else { continue };
         let mut world = World::prepare_single(3);
@@ -128,7 +128,7 @@ async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
         let limits = &world.json(1, "/api/v1/tenants").await["acme"];
         assert_eq!((&limits["rate_bytes"], &limits["streams"]), (&json!(2_000_000), &json!(500)));
 
-        // The limit is for each of the two shards, and applies to that tenant alone.
+        // The limit applies to each of the two shards, and only to that tenant.
         let crowd = streams((0..1_200).map(|at| format!("a{at}")));
         let refused = world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "acme")], crowd.clone()).await;
         assert!(refused.status.is_client_error() && refused.text().contains("streams"), "{}", refused.text());
@@ -136,7 +136,7 @@ async fn the_tokens_and_tenant_limits_that_a_release_stored_are_kept() {
     }
 }
 
-/// A clock that stands still.
+/// A clock with a fixed time.
 #[derive(Debug)]
 struct Stopped(i64);
 
@@ -147,23 +147,23 @@ impl Clock for Stopped {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_a_release_stored_is_known_for_a_day() {
+async fn an_idempotency_key_stored_by_a_release_is_remembered_for_a_day() {
     for release in &RELEASES {
         for (later, known) in [(0, true), (2, false)] {
             let world = release.stored();
             let config = settings::load(Some(&world.folder.path().join("node-1.toml")), |_| {}).unwrap();
             let now = (release.stored_at + later * 86_400) * 1_000_000_000;
             let running = boot_at(config, Build::default(), Arc::new(Stopped(now))).await.unwrap();
-            wait_until("the node serves", SOON, || async {
+            wait_until("the node is ready", SOON, || async {
                 if is_ready(&world.client, &world.url(1)).await { Ok(()) } else { Err("not yet".to_owned()) }
             })
             .await;
-            // Of so many streams each shard has some.
+            // Use enough streams to reach every shard.
             let stream =
                 |app: u8| json!({"stream": {"app": app.to_string()}, "values": [[now.to_string(), "another"]]});
             let other = json!({"streams": (0..32).map(stream).collect::<Vec<_>>()}).to_string();
             let response = world.post_with(1, PUSH, &[JSON, ("idempotency-key", "release-1")], other).await;
-            // Another request under a key that is known is refused; it can only be known from the release.
+            // A different request with a known key is rejected. The key can only be known from the release's data.
             let expected = if known { 422 } else { 204 };
             assert_eq!(response.status, expected, "{}, {later} days later: {}", release.commit, response.text());
             running.stop("the test is over").await;
@@ -171,7 +171,7 @@ async fn a_request_that_a_release_stored_is_known_for_a_day() {
     }
 }
 
-/// Streams of one record each, as a push.
+/// Returns a push body with one record per stream.
 fn streams(names: impl Iterator<Item = String>) -> String {
     let now = harness::now().to_string();
     let streams: Vec<Value> = names.map(|name| json!({"stream": {"app": name}, "values": [[now, "x"]]})).collect();
@@ -179,7 +179,7 @@ fn streams(names: impl Iterator<Item = String>) -> String {
 }
 
 impl World {
-    /// Pushes `line` to ten known streams and to one stream too many. Returns the response, and whether the line was stored.
+    /// Pushes `line` to ten existing streams and one stream over the limit. Returns the response, and whether the line was stored.
     async fn push_one_too_many(&self, id: u64, line: &str) -> (String, bool) {
         let headers = [JSON, ("x-scope-orgid", "crowd")];
         let names = (0..10).map(|at| format!("a{at}")).chain(["excess".to_owned()]);
@@ -190,7 +190,7 @@ impl World {
         (response.text(), found.text().contains(line))
     }
 
-    /// Restarts a node with `binary`, and checks that no producer noticed.
+    /// Restarts a node with `binary`, and checks that no request took longer than [`UNNOTICED`].
     async fn switch_unnoticed(&mut self, id: u64, binary: &Path, producers: &Producers) {
         producers.worst();
         self.switch_to(id, binary).await;
@@ -199,20 +199,20 @@ impl World {
         assert!(worst.took <= UNNOTICED, "node {id}, {}: {worst:?}", binary.display());
     }
 
-    /// The level of the cluster. The first release does not report it.
+    /// Returns the cluster version. The first release does not report it.
     async fn level(&self) -> Level {
         serde_json::from_value(self.json(1, "/api/v1/nodes").await["upgrade"]["level"].take()).unwrap_or(Level::FIRST)
     }
 }
 
-/// The restarts of a rolling upgrade in which the first node goes back once.
+/// Returns the restarts of a rolling upgrade in which the first upgraded node is rolled back once.
 fn rolling(old: &Path) -> [(u64, &Path); 5] {
     [(3, this_build()), (3, old), (3, this_build()), (1, this_build()), (2, this_build())]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
-async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_uses_what_is_new_only_then() {
+async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_enables_new_features_only_afterwards() {
     for old in old_binaries() {
         let mut world = World::start_with(&old, |plan| plan.shards = 1).await;
         let producers = Producers::start(&world.cluster, Load::light());
@@ -222,17 +222,17 @@ async fn a_cluster_of_a_release_is_upgraded_node_by_node_and_uses_what_is_new_on
         assert_eq!(world.post_with(1, PUSH, &[JSON, ("x-scope-orgid", "crowd")], crowd).await.status, 204);
         for (step, (id, binary)) in rolling(&old).into_iter().enumerate() {
             world.switch_unnoticed(id, binary, &producers).await;
-            // Below that level a node of the release would not know which records were left out.
+            // Below that cluster version, a node that runs the release could not tell which records were skipped.
             let (response, stored) = world.push_one_too_many(id, &format!("step{step}")).await;
-            assert_eq!(stored, level >= Level::PARTS, "level {level}, step {step}: {response}");
+            assert_eq!(stored, level >= Level::PARTS, "cluster version {level}, step {step}: {response}");
         }
         assert_eq!(world.level().await, level);
         let at = ["--node", &world.url(1)];
         let list = world.run(&[&["node", "list"], &at[..]].concat()).await;
-        let advice = format!("level {level} of {}: run `millpond upgrade finish`", Level::NEWEST);
+        let advice = format!("cluster version {level} of {}: run `millpond upgrade finish`", Level::NEWEST);
         assert_eq!(list.contains(&advice), level < Level::NEWEST, "{list}");
         world.run(&[&["upgrade", "finish"], &at[..]].concat()).await;
-        wait_until("a part is stored once the upgrade is finished", SOON, || async {
+        wait_until("partial writes are stored after the upgrade is finished", SOON, || async {
             let (response, stored) = world.push_one_too_many(3, "finished").await;
             if stored && response.contains("{app=\"excess\"") { Ok(()) } else { Err(response) }
         })
@@ -273,8 +273,8 @@ async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_
 
     let check = async |world: &World, id: u64, step: &str| {
         let push = streams([format!("shown-{step}"), format!("hidden-{step}")].into_iter());
-        // A node is ready before it has applied the newest commands of the metadata group.
-        wait_until("the tokens are accepted or refused as before", SOON, || async {
+        // A node can be ready before it has applied the latest metadata commands.
+        wait_until("the tokens are accepted or rejected as before", SOON, || async {
             let stored = world.with_token(id, &writer, PUSH, push.clone()).await;
             let found = world.with_token(id, &reader, SEARCH, String::new()).await.text();
             assert!(!found.contains("hidden"), "{found}");
@@ -297,7 +297,7 @@ async fn the_tokens_and_certificates_of_a_release_authenticate_during_and_after_
     check(&world, 1, "finished").await;
 }
 
-/// The table of a node that speaks TLS so, and whether it asks who is there.
+/// Returns node settings with this TLS mode, and with authentication on or off.
 fn speaking(mode: &str, asks: bool) -> String {
     format!(
         "authentication = {asks}\n[tls]\ncertificate = \"tls/node-{{id}}.pem\"\nkey = \"tls/node-{{id}}.key\"\n\
@@ -306,7 +306,7 @@ fn speaking(mode: &str, asks: bool) -> String {
 }
 
 impl World {
-    /// Restarts every node, one after the other, with this build and these settings. No request may notice.
+    /// Restarts each node in order with this build and these settings, and checks that no request is noticeably delayed.
     async fn restart_with(&mut self, settings: &str, producers: &Producers) {
         self.cluster.set_settings(settings).unwrap();
         for id in 1..=3 {
@@ -331,7 +331,7 @@ async fn a_cluster_of_a_release_is_secured_while_it_serves() {
     let before = producers.stop().await;
     world.verify(&before).await;
 
-    // Clients change over while both are spoken.
+    // Clients switch to TLS while the nodes accept both TLS and plaintext.
     for node in &mut world.cluster.nodes {
         node.url = node.url.replace("http:", "https:");
     }
@@ -342,7 +342,7 @@ async fn a_cluster_of_a_release_is_secured_while_it_serves() {
     producers.stop().await;
     let plain = Client::new(Duration::from_secs(15));
     let refused = plain.get(&world.url(1).replace("https:", "http:")).await.unwrap();
-    assert!(refused.text().contains("speaks TLS alone"), "{}", refused.text());
+    assert!(refused.text().contains("accepts only TLS"), "{}", refused.text());
     let unknown = Client::with(Duration::from_secs(15), world.cluster.credentials_of("nobody").unwrap());
     assert_eq!(unknown.get(&format!("{}/api/v1/nodes", world.url(1))).await.unwrap().status, 401);
 }

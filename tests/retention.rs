@@ -1,5 +1,5 @@
-//! Retention by real processes: segments whose time is over disappear on every node, also on one that was away; rules
-//! hide records at once; and a disk beyond its mark refuses ingest while everything else goes on.
+//! Retention in real processes. Expired segments are deleted on every node, including one that was down, and rules hide records
+//! immediately. A disk over its watermark rejects writes but still serves queries.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -14,7 +14,7 @@ const OLD: &str = r#"{service_name="old"}"#;
 const NEW: &str = r#"{service_name="new"}"#;
 const DEBUG: &str = r#"{service_name="debug"}"#;
 
-/// A cluster whose nodes have lines more in their cluster file; nothing runs yet.
+/// Prepares a cluster with `retention` appended to its cluster file, without starting it.
 fn prepare(nodes: u64, settings: &str, retention: &str) -> World {
     let world = World::prepare(nodes, settings);
     let mut file = OpenOptions::new().append(true).open(world.folder.path().join("cluster.toml")).unwrap();
@@ -26,14 +26,14 @@ fn lines(name: &str) -> Vec<String> {
     (0..500).map(|number| format!("{name} {number}")).collect()
 }
 
-/// The segments of a shard on one node.
+/// Returns the segment files of a shard on one node.
 fn segments(world: &World, id: u64, shard: u32) -> Vec<PathBuf> {
     let node = world.cluster.nodes.iter().find(|node| node.id == id).expect("a node of this cluster");
     files(&node.data.join(format!("shards/{shard}")), ".blocks")
 }
 
 async fn no_segment_of(world: &World, id: u64, gone: &[PathBuf], shard: u32) {
-    wait_until("the files of old segments disappear", SOON, || async {
+    wait_until("the expired segment files are deleted", SOON, || async {
         let left: Vec<_> = segments(world, id, shard).into_iter().filter(|file| gone.contains(file)).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("node {id}: {left:?}")) }
     })
@@ -41,7 +41,7 @@ async fn no_segment_of(world: &World, id: u64, gone: &[PathBuf], shard: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_segments_disappear_on_every_node_and_are_named_where_they_are_asked_for() {
+async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410() {
     let mut world = prepare(3, SEAL_SOON, "[retention]\nage = \"20s\"\n");
     world.start_all().await;
     let shard = world.store(1, OLD, &lines("old")).await[0];
@@ -62,7 +62,7 @@ async fn old_segments_disappear_on_every_node_and_are_named_where_they_are_asked
 
     for id in 1..=3 {
         assert_eq!(world.query(id, OLD).await, Vec::<String>::new(), "node {id}");
-        let first = wait_until("the node knows the first offset that is left", SOON, || async {
+        let first = wait_until("the node knows the first remaining offset", SOON, || async {
             let shards: serde_json::Value =
                 serde_json::from_slice(&world.get(id, "/api/v1/shards").await.body).unwrap();
             let first = shards[usize::try_from(shard).unwrap()]["first_offset"].as_u64().unwrap();
@@ -75,7 +75,7 @@ async fn old_segments_disappear_on_every_node_and_are_named_where_they_are_asked
             assert_eq!(answer.status.as_u16(), 410, "{}", answer.text());
             assert!(answer.text().contains("offset 499 of shard-"), "{}", answer.text());
             assert!(answer.text().contains("removed by retention"), "{}", answer.text());
-            assert!(world.get(id, &path).await.status.is_success(), "without an offset it begins with what is left");
+            assert!(world.get(id, &path).await.status.is_success(), "a read without an offset must start at the first remaining record");
         }
     }
     let text = world.get(1, "/metrics").await.text();
@@ -92,14 +92,14 @@ async fn old_segments_disappear_on_every_node_and_are_named_where_they_are_asked
     observe::read_shard(&world.client, &world.url(1), shard, 500, Source::Leader, |record| offsets.push(record.offset))
         .await
         .unwrap();
-    assert!(offsets.into_iter().eq(500..1_000), "offsets go on where they were");
+    assert!(offsets.into_iter().eq(500..1_000), "offsets must continue after the deleted records");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn past_their_bytes_shards_drop_their_oldest_segments() {
+async fn shards_over_their_size_limit_drop_their_oldest_segments() {
     let mut world = prepare(1, SEAL_SOON, "[retention]\nbytes = \"1 MiB\"\n");
     world.start_all().await;
-    // 16 shards share the bytes; what does not repeat is not made smaller by a block.
+    // The 16 shards share the size limit. Random lines keep blocks from compressing well.
     let noise = |round: u64| -> Vec<String> {
         let mut state = round.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut draw = || {
@@ -121,7 +121,7 @@ async fn past_their_bytes_shards_drop_their_oldest_segments() {
         Err(format!("{shown}"))
     })
     .await;
-    wait_until("no more bytes are left than the shard may hold", SOON, || async {
+    wait_until("the shard is within its size limit", SOON, || async {
         let left = segments(&world, 1, shard);
         let bytes: u64 = left.iter().map(|file| file.metadata().map_or(0, |file| file.len())).sum();
         if bytes <= 64 << 10 || left.len() == 1 { Ok(()) } else { Err(format!("{bytes} bytes are left")) }
@@ -130,13 +130,13 @@ async fn past_their_bytes_shards_drop_their_oldest_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_hides_records_whose_bytes_are_still_there() {
+async fn a_rule_hides_records_that_are_still_stored() {
     let rule = format!("[retention]\nrules = [{{ selector = '{DEBUG}', age = \"2s\" }}]\n");
     let mut world = prepare(1, SEAL_SOON, &rule);
     world.start_all().await;
     world.store(1, NEW, &lines("kept")).await;
     let shard = world.store(1, DEBUG, &lines("hidden")).await[0];
-    wait_until("the rule hides what it matches", SOON, || async {
+    wait_until("the rule hides the matching records", SOON, || async {
         let found = world.query(1, DEBUG).await;
         if found.is_empty() { Ok(()) } else { Err(format!("{} lines", found.len())) }
     })
@@ -152,14 +152,14 @@ async fn a_rule_hides_records_whose_bytes_are_still_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_beyond_its_mark_refuses_ingest_and_says_so() {
+async fn a_disk_over_its_watermark_rejects_writes_and_reports_it() {
     let settings = "\n[limits]\ndisk_warn_percent = 1\ndisk_refuse_percent = 1\ndisk_refuse_free = \"1048576 GiB\"\n";
     let mut world = World::prepare(1, settings);
     world.cluster.node(1).start().unwrap();
     let mut stream = StreamBody::new(NEW);
     stream.push(now(), "no room for this", []);
     let body = encode([&stream]);
-    wait_until("ingest is refused", SOON, || async {
+    wait_until("writes are rejected", SOON, || async {
         match world.client.push(&world.url(1), body.clone()).await {
             Outcome::Again { reason, .. } if reason.contains("503") && reason.contains("nearly full") => Ok(()),
             other @ (Outcome::Stored { .. } | Outcome::Again { .. } | Outcome::Refused { .. }) => {
@@ -171,13 +171,13 @@ async fn a_disk_beyond_its_mark_refuses_ingest_and_says_so() {
     let output =
         tokio::process::Command::new(MILLPOND).args(["status", "--node", &world.url(1)]).output().await.unwrap();
     let shown = String::from_utf8(output.stdout).unwrap();
-    assert!(shown.contains("ingest is refused"), "{shown}");
+    assert!(shown.contains("writes are rejected"), "{shown}");
     let ready = world.get(1, "/ready").await;
-    assert_eq!(ready.status.as_u16(), 503, "a load balancer moves on: {}", ready.text());
+    assert_eq!(ready.status.as_u16(), 503, "a load balancer must see the node as not ready: {}", ready.text());
     assert!(ready.text().contains("nearly full"), "{}", ready.text());
     let metrics = world.get(1, "/metrics").await.text();
     for line in ["millpond_disk_full 1", "millpond_disk_warning 1"] {
         assert!(metrics.lines().any(|shown| shown == line), "{line} is missing");
     }
-    assert!(world.query(1, NEW).await.len() <= 1, "queries are answered");
+    assert!(world.query(1, NEW).await.len() <= 1, "queries must still work");
 }

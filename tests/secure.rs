@@ -1,5 +1,5 @@
-//! Clusters whose nodes speak TLS and ask who is there: who gets in, who does not, what both sides say of it, and how a cluster that
-//! runs is secured while it serves.
+//! Clusters with TLS and authentication: access control, tenant limits, certificate errors as both peers report them, and certificate
+//! renewal under load.
 
 mod audit;
 mod datadog;
@@ -22,19 +22,19 @@ const ATTEMPT: Duration = Duration::from_secs(15);
 const JSON: &str = "application/json";
 const PUSH: &str = "/loki/api/v1/push";
 
-/// One request, by whoever shows this.
+/// Sends one request to node 1 with these credentials.
 async fn ask(world: &World, credentials: Credentials, method: Method, path: &str, body: &str) -> (u16, String) {
     let (client, url) = (Client::with(ATTEMPT, credentials), format!("{}{path}", world.url(1)));
     let answer = client.request(method, &url, &[("content-type", JSON)], body.to_owned().into()).await.unwrap();
     (answer.status.as_u16(), answer.text())
 }
 
-/// Somebody who shows nothing.
+/// Returns anonymous credentials.
 fn nobody(world: &World) -> Credentials {
     world.cluster.credentials_of("").unwrap()
 }
 
-/// Gives a token out.
+/// Creates a token, and returns its secret.
 async fn token(world: &World, request: Value) -> String {
     let admin = world.cluster.credentials().unwrap();
     let (status, text) = ask(world, admin, Method::POST, "/api/v1/tokens", &request.to_string()).await;
@@ -54,7 +54,7 @@ fn push(streams: &[(&str, &str, &str)]) -> String {
     json!({ "streams": streams.iter().map(stream).collect::<Vec<_>>() }).to_string()
 }
 
-/// Every route, with what it is asked by and the role that it needs; `-` where everybody may, `*` where everybody who is known may.
+/// The method, required role and path of every route. `-` is public, and `*` needs any authenticated client.
 const ROUTES: &str = "
 GET - /
 GET - /web/page.js
@@ -123,7 +123,7 @@ GET admin /nowhere
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_answers_those_who_have_its_role_and_nobody_else() {
+async fn every_route_serves_only_clients_with_its_role() {
     let mut world = World::secure(1);
     world.start_all().await;
     let expired = token(&world, json!({"name": "expired", "roles": ["admin"], "expires_in": 0})).await;
@@ -146,7 +146,7 @@ async fn every_route_answers_those_who_have_its_role_and_nobody_else() {
             }
         }
     }
-    // Who fails waits for his answer, so they are asked side by side.
+    // Responses to failed logins are delayed, so send the requests concurrently.
     let answers = asked.iter().map(|(method, needs, path, role, token)| {
         let credentials = world.cluster.credentials_of(token).unwrap();
         let world = &world;
@@ -180,7 +180,7 @@ async fn every_route_answers_those_who_have_its_role_and_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_sees_its_tenant_and_its_streams_alone() {
+async fn a_token_sees_only_its_tenant_and_its_streams() {
     let mut world = World::secure(3);
     world.start_all().await;
     let admin = || world.cluster.credentials().unwrap();
@@ -219,22 +219,22 @@ async fn a_token_sees_its_tenant_and_its_streams_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_that_sends_too_much_waits_and_others_do_not() {
+async fn a_rate_limit_throttles_only_its_tenant() {
     let mut world = World::secure(1);
     world.start_all().await;
     let admin = || world.cluster.credentials().unwrap();
     let limit = json!({"tenant": "acme", "limits": {"rate_bytes": 1_000, "tails": 0}}).to_string();
     assert_eq!(ask(&world, admin(), Method::POST, "/api/v1/tenants", &limit).await.0, 200);
-    // Ten seconds of the rate may come at once.
+    // The burst allowance is ten seconds of the rate.
     let line = "x".repeat(4_500);
     let body = push(&[("a", "web", &line)]);
     let sends = async |tenant: &str| ask(&world, admin().tenant(tenant).unwrap(), Method::POST, PUSH, &body).await;
     let statuses = [sends("acme").await.0, sends("acme").await.0, sends("acme").await.0, sends("other").await.0];
     assert_eq!(statuses, [204, 204, 429, 204]);
-    assert!(sends("acme").await.1.contains("sends more than it may"));
+    assert!(sends("acme").await.1.contains("tenant rate limit exceeded"));
 }
 
-/// A certificate of the cluster's own authority for node 3, which ended long ago.
+/// Writes an expired certificate for node 3, signed by the cluster's own CA.
 fn write_expired(tls: &Path, to: &Path) {
     let read = |file: &str| fs::read_to_string(tls.join(file)).unwrap();
     let key = KeyPair::from_pem(&read("authority.key")).unwrap();
@@ -247,7 +247,7 @@ fn write_expired(tls: &Path, to: &Path) {
     fs::write(to.join("expired.key"), key.serialize_pem()).unwrap();
 }
 
-/// Starts node 3 with these files of another folder. It stays outside: it says `ours` of that, and node 1 `theirs`.
+/// Starts node 3 with the certificate `name` from `files`, and checks that it cannot join. Node 3 must log `ours`, and node 1 `theirs`.
 async fn stays_outside(world: &mut World, files: &Path, name: &str, ours: &str, theirs: &str) {
     let own = world.folder.path().join("tls");
     for (from, to) in [(format!("{name}.pem"), "node-3.pem"), (format!("{name}.key"), "node-3.key")] {
@@ -257,19 +257,19 @@ async fn stays_outside(world: &mut World, files: &Path, name: &str, ours: &str, 
     let before = [1, 3].map(|id| log(id).len());
     world.cluster.node(3).start().unwrap();
     for (id, from, words) in [(1, before[0], theirs), (3, before[1], ours)] {
-        wait_until(&format!("node {id} says why: {words}"), SOON, async || {
+        wait_until(&format!("node {id} logs the reason: {words}"), SOON, async || {
             let said = log(id).split_off(from);
             if said.contains(words) { Ok(()) } else { Err(said) }
         })
         .await;
     }
-    // Nodes form a cluster when all of them are connected.
+    // The cluster forms only when all nodes are connected.
     assert_eq!(ask(world, nobody(world), Method::GET, "/ready", "").await.0, 503);
     world.cluster.node(3).kill().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_certificate_that_is_not_its_own_stays_outside_and_both_sides_say_why() {
+async fn a_node_with_an_invalid_certificate_cannot_join_and_both_peers_log_the_reason() {
     let mut world = World::secure(3);
     let elsewhere = tempfile::tempdir().unwrap();
     let cluster = elsewhere.path().join("cluster.toml");
@@ -281,13 +281,13 @@ async fn a_node_with_a_certificate_that_is_not_its_own_stays_outside_and_both_si
     fs::copy(own.join("node-2.pem"), elsewhere.path().join("tls/two.pem")).unwrap();
     fs::copy(own.join("node-2.key"), elsewhere.path().join("tls/two.key")).unwrap();
     let foreign = elsewhere.path().join("tls");
-    let refused = "it does not accept the certificate of this node, which is";
-    let (other, another) = ("not that of the node that should be there", "of another authority");
+    let refused = "the peer rejected this node's certificate because it";
+    let (other, another) = ("does not match the expected node", "was issued by an untrusted CA");
     stays_outside(&mut world, &foreign, "two", &format!("{refused} {other}"), other).await;
     stays_outside(&mut world, &foreign, "node-3", &format!("{refused} {another}"), another).await;
     write_expired(&own, &foreign);
-    let refused = "it does not accept the certificate of this node, which has expired";
-    stays_outside(&mut world, &foreign, "expired", refused, "its certificate has expired").await;
+    let refused = "the peer rejected this node's certificate because it has expired";
+    stays_outside(&mut world, &foreign, "expired", refused, "the peer's certificate has expired").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -299,17 +299,17 @@ async fn certificates_change_under_load_without_a_failed_request() {
     producers.all_progress(SOON).await;
     producers.worst();
     world.run(&["certs", "renew", "--cluster", cluster.to_str().unwrap()]).await;
-    wait_until("every node has read the new ones", SOON, async || {
+    wait_until("every node has loaded the new certificates", SOON, async || {
         let read = |id: u64| {
             let log = fs::read_to_string(world.folder.path().join(format!("node-{id}.log"))).unwrap();
-            log.contains("certificates have changed")
+            log.contains("reloaded the certificates")
         };
-        if (1..=3).all(read) { Ok(()) } else { Err("not all of them".to_owned()) }
+        if (1..=3).all(read) { Ok(()) } else { Err("some nodes have not".to_owned()) }
     })
     .await;
     producers.all_progress(SOON).await;
-    assert_eq!(producers.worst().attempts, 1, "no request was sent twice");
-    // New connections between nodes go by the new certificates.
+    assert_eq!(producers.worst().attempts, 1, "no request may need a retry");
+    // New peer connections use the new certificates.
     world.cluster.node(2).kill().unwrap();
     world.start_node(2).await;
     let produced = producers.stop().await;

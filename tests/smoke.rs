@@ -1,4 +1,4 @@
-//! One node and every command a person would try first.
+//! Smoke tests of the commands that a new user tries first.
 
 use std::fs;
 use std::process::Stdio;
@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::harness::{MILLPOND, World, now, wait_until};
 
-/// What is wrong with the records that a file gave, each as `expected.json` has it: text, time, level, fields, and a part of one.
+/// Compares the records of a sent file with `expected.json`: text, time, level, fields, and a substring of a field. Returns the first
+/// mismatch.
 fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
     let mut records: Vec<(i64, &str, &Value)> = Vec::new();
     for stream in found["data"]["result"].as_array().unwrap() {
@@ -41,7 +42,7 @@ fn differs(found: &Value, wanted: &[Value], began: i64) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ordinary_files_are_read_rightly_or_refused_by_name() {
+async fn ordinary_files_are_parsed_correctly_or_rejected_by_name() {
     check_golden_files("files").await;
 }
 
@@ -59,7 +60,7 @@ async fn check_golden_files(directory: &str) {
         let (path, label) = (folder.join(name), format!("sent={name}"));
         let (url, flags) = (world.url(1), wanted["args"].as_array().into_iter().flatten().filter_map(Value::as_str));
         let arguments = ["send", path.to_str().unwrap(), "--label", &label, "--node", &url].into_iter().chain(flags);
-        // Times without a zone are those of the machine.
+        // Timestamps without a time zone use the host's zone.
         let sent = tokio::process::Command::new(MILLPOND).args(arguments).env("TZ", "UTC").output().await.unwrap();
         let said = String::from_utf8_lossy(&sent.stderr);
         let query = format!("query=%7Bsent%3D%22{name}%22%7D&start=1&end={}&limit=100", now() + 1);
@@ -69,7 +70,7 @@ async fn check_golden_files(directory: &str) {
         let nothing = Vec::new();
         let trouble = differs(&found, wanted["records"].as_array().unwrap_or(&nothing), began);
         let trouble = trouble.or_else(|| (sent.status.success() == is_refused).then(|| sent.status.to_string()));
-        let trouble = trouble.or_else(|| (is_refused && !said.contains(name)).then(|| "it is not named".to_owned()));
+        let trouble = trouble.or_else(|| (is_refused && !said.contains(name)).then(|| "the error does not name the file".to_owned()));
         if let Some(trouble) = trouble {
             wrong += &format!("{name}: {trouble}\n{said}\n");
         }
@@ -78,7 +79,7 @@ async fn check_golden_files(directory: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_sent_is_searched_tailed_and_counted() {
+async fn sent_records_can_be_searched_tailed_and_counted() {
     let world = World::start(1, "").await;
     let url = world.url(1);
     let mut tail = tokio::process::Command::new(MILLPOND)
@@ -112,7 +113,7 @@ async fn what_is_sent_is_searched_tailed_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn labels_series_and_the_answers_for_machines_are_there() {
+async fn label_series_health_and_metrics_endpoints_respond() {
     let world = World::start(1, "").await;
     world.store(1, r#"{service_name="api",env="a"}"#, &["x".to_owned()]).await;
     world.store(1, r#"{service_name="api",env="b"}"#, &["y".to_owned()]).await;
@@ -142,18 +143,18 @@ async fn the_tree_and_the_status_are_shown() {
     for actor in ["node", "log-writer", "shards", "replica", "ingest", "query", "listeners"] {
         assert!(tree.contains(actor), "{actor}:\n{tree}");
     }
-    assert!(!tree.contains('\x1b'), "a pipe gets no colours");
+    assert!(!tree.contains('\x1b'), "piped output must not have colors");
     let status = world.command(&["status", "--node", &url]).await;
     assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stderr));
     assert_eq!(world.command(&["crash", "log-writer", "--node", &url]).await.status.code(), Some(1), "off by default");
     assert_eq!(world.command(&["query"]).await.status.code(), Some(2), "wrong usage");
     let broken = world.command(&["query", "{", "--node", &url]).await;
     assert_eq!(broken.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&broken.stderr).contains("line 1"), "it says where");
+    assert!(String::from_utf8_lossy(&broken.stderr).contains("line 1"), "the error must give the position");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_followed_file_is_sent_as_it_grows_and_after_it_was_rotated() {
+async fn a_followed_file_is_sent_as_it_grows_and_after_rotation() {
     let world = World::start(1, "").await;
     let file = world.folder.path().join("grow.log");
     fs::write(&file, "one\n").unwrap();
@@ -179,7 +180,7 @@ async fn a_followed_file_is_sent_as_it_grows_and_after_it_was_rotated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_store_and_find_what_three_of_them_hold() {
+async fn five_nodes_store_and_query_shards_with_three_replicas() {
     let world = World::start(5, "").await;
     let selector = |id: u64| format!(r#"{{service_name="from-{id}"}}"#);
     let lines: Vec<String> = (0..10).map(|number| format!("record {number}")).collect();

@@ -1,4 +1,4 @@
-//! A node frozen with SIGSTOP for ten seconds: writes go on, nobody hoards memory for it, and it catches up.
+//! Freezes a node with SIGSTOP for ten seconds. Writes must continue, its peers' memory must stay bounded, and it must catch up.
 
 use std::time::Duration;
 
@@ -6,12 +6,11 @@ use tokio::time::sleep;
 
 use crate::harness::{Load, Producers, SOON, World};
 
-/// How long the node is frozen.
 const FROZEN: Duration = Duration::from_secs(10);
-/// Memory a process may hold beyond that of the same load with no node frozen.
+/// The extra memory that a process may use, compared with the same load and no frozen node.
 const GROWTH_MAX: u64 = 64 << 20;
 
-/// Runs the load for as long as the freeze takes; the most memory of any process but the frozen one.
+/// Runs the load for the duration of the freeze. Returns the peak memory of the nodes that were not frozen.
 async fn run(freeze: Option<u64>) -> u64 {
     let mut world = World::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::steady());
@@ -35,9 +34,9 @@ async fn run(freeze: Option<u64>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_node_stops_no_writes_costs_no_memory_and_catches_up() {
+async fn a_frozen_node_catches_up_without_blocking_writes_or_growing_its_peers_memory() {
     let without = run(None).await;
     let with = run(Some(2)).await;
     let growth = with.saturating_sub(without);
-    assert!(growth <= GROWTH_MAX, "{} MiB beyond the {} MiB of the same load", growth >> 20, without >> 20);
+    assert!(growth <= GROWTH_MAX, "{} MiB more than the {} MiB used without a frozen node", growth >> 20, without >> 20);
 }

@@ -1,5 +1,4 @@
-//! The command line on a terminal: what fits it, what log text may do to it, pagers, Ctrl-C, readers that leave, and what
-//! errors say.
+//! The CLI on a terminal: output width, escaping of log text, pagers, Ctrl-C, closed pipes and error messages.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -17,10 +16,10 @@ use unicode_width::UnicodeWidthStr as _;
 
 use crate::harness::{MILLPOND, SOON, World, now};
 
-/// Where nobody listens.
+/// A URL at which no node listens.
 const NOWHERE: &str = "http://127.0.0.1:1";
 
-/// A command whose standard output and error are a terminal.
+/// A command whose stdout and stderr are a pseudo-terminal.
 struct Session {
     child: Child,
     read: Receiver<Vec<u8>>,
@@ -50,7 +49,7 @@ impl Session {
         let (send, read) = channel();
         thread::spawn(move || {
             let (mut terminal, mut some) = (File::from(terminal), [0; 4096]);
-            // It ends with an error when nobody has the other side open any more.
+            // The read fails once every process has closed the other side.
             while let Ok(count) = terminal.read(&mut some) {
                 if count == 0 || send.send(some[..count].to_vec()).is_err() {
                     break;
@@ -60,7 +59,7 @@ impl Session {
         Self { child, read, seen: Vec::new() }
     }
 
-    /// Reads until a text was shown.
+    /// Reads until the output contains `text`.
     fn wait_for(&mut self, text: &str) {
         while !self.shown().contains(text) {
             let some = self.read.recv_timeout(SOON).unwrap_or_else(|_| panic!("no {text:?} in {:?}", self.shown()));
@@ -76,7 +75,7 @@ impl Session {
         kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
     }
 
-    /// Everything that was shown, once it has ended.
+    /// Waits for the command to exit, and returns its status and all of its output.
     fn end(mut self) -> (ExitStatus, String) {
         while let Ok(some) = self.read.recv_timeout(SOON) {
             self.seen.extend(some);
@@ -87,12 +86,12 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // It has ended, unless the test failed before.
+        // The process has already exited unless the test failed.
         let _ = self.child.kill();
     }
 }
 
-/// What a command shows on a terminal, without a pager.
+/// Runs a command on a terminal without a pager, and returns its output.
 fn shown(width: u16, variables: &[(&str, &str)], arguments: &[&str]) -> String {
     let variables = [variables, &[("PAGER", "cat")]].concat();
     let (status, text) = Session::start((width, 500), &variables, arguments).end();
@@ -100,14 +99,14 @@ fn shown(width: u16, variables: &[(&str, &str)], arguments: &[&str]) -> String {
     text
 }
 
-/// A text without its colours.
+/// Removes ANSI color codes.
 fn plain(text: &str) -> String {
     let mut parts = text.split('\x1b');
     let first = parts.next().unwrap().to_owned();
     parts.fold(first, |plain, part| plain + part.split_once('m').map_or(part, |(_, rest)| rest))
 }
 
-/// What a command that must fail says, and its exit code.
+/// Runs a command that is expected to fail, and returns its exit code and stderr.
 fn said(arguments: &[&str]) -> (i32, String) {
     let output = Command::new(MILLPOND).args(arguments).env("MILLPOND_URL", NOWHERE).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -116,7 +115,7 @@ fn said(arguments: &[&str]) -> (i32, String) {
 const ODD: [&str; 6] =
     ["日本語のログ行", "e\u{301}", "\u{1b}[31mred\u{1b}[2J", "\u{202e}live\u{202c}", "a\tb", "two\nlines"];
 
-/// Streams with names of all lengths, and lines that would do something to a terminal.
+/// Starts a node with labels of various widths and lines that contain terminal control characters.
 async fn with_odd_records() -> World {
     let world = World::start(1, "").await;
     for (host, level) in [("web-1", "info"), ("web-1", "error"), ("日本", "info"), ("a-host-with-a-long-name", "warn")]
@@ -133,7 +132,7 @@ async fn with_odd_records() -> World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_can_be_laid_out_is_wider_than_the_terminal() {
+async fn tables_and_charts_fit_the_terminal_width() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let count = r#"sum by (host, level, service_name) (count_over_time({service_name="odd"}[2m]))"#;
@@ -156,14 +155,14 @@ async fn nothing_that_can_be_laid_out_is_wider_than_the_terminal() {
         }
         let chart = plain(&shown(width, &[], &["query", count, "--node", &url]));
         let names = chart.lines().filter(|line| line.starts_with('{')).count();
-        assert!(names == 4 && !chart.contains('…'), "names are what tells lines apart: {chart}");
+        assert!(names == 4 && !chart.contains('…'), "series names must not be truncated: {chart}");
         let lines = chart.lines().filter(|line| !line.starts_with('{') && !line.starts_with("all of"));
         assert!(lines.clone().count() >= 5 && lines.clone().all(|line| line.width() <= usize::from(width)), "{chart}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_text_moves_no_cursor_and_columns_hold_with_wide_letters() {
+async fn log_text_is_escaped_and_columns_align_with_wide_characters() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let records = |variables: &[(&str, &str)], output| {
@@ -171,7 +170,7 @@ async fn log_text_moves_no_cursor_and_columns_hold_with_wide_letters() {
     };
     for output in ["lines", "table"] {
         let coloured = records(&[], output);
-        assert!(coloured.contains("\x1b["), "a terminal has colours: {coloured:?}");
+        assert!(coloured.contains("\x1b["), "terminal output must have colors: {coloured:?}");
         for text in [plain(&coloured), records(&[("NO_COLOR", "1")], output)] {
             assert!(text.contains("\\u{1b}[31mred\\u{1b}[2J") && text.contains("\\u{202e}live"), "{text}");
             assert!(!text.contains(['\x1b', '\u{202e}']), "{text:?}");
@@ -185,14 +184,14 @@ async fn log_text_moves_no_cursor_and_columns_hold_with_wide_letters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pager_has_what_is_longer_than_the_terminal_and_ctrl_c_is_for_the_pager() {
+async fn long_output_uses_the_pager_and_ctrl_c_is_left_to_the_pager() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let query = ["query", r#"{service_name="odd"}"#, "--raw", "--limit", "30", "--node", &url];
     let (status, paged) = Session::start((80, 24), &[("PAGER", "echo paged; cat > /dev/null")], &query).end();
     assert!(status.success() && paged == "paged\n", "{paged}");
     let (_, whole) = Session::start((80, 200), &[("PAGER", "echo paged")], &query).end();
-    assert_eq!(whole.lines().count(), 30, "it fits: {whole}");
+    assert_eq!(whole.lines().count(), 30, "output that fits must not be paged: {whole}");
     let without = [&query[..], &["--no-pager"]].concat();
     assert_eq!(Session::start((80, 24), &[("PAGER", "echo paged")], &without).end().1, whole);
     assert_eq!(
@@ -212,7 +211,7 @@ async fn a_pager_has_what_is_longer_than_the_terminal_and_ctrl_c_is_for_the_page
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ctrl_c_ends_a_tail_well_and_a_send_that_nobody_answers_at_once() {
+async fn ctrl_c_ends_a_tail_successfully_and_aborts_a_stalled_send() {
     let world = with_odd_records().await;
     let url = world.url(1);
     let tail = ["tail", r#"{service_name="odd"}"#, "--since", "1h", "--node", &url];
@@ -225,15 +224,15 @@ async fn ctrl_c_ends_a_tail_well_and_a_send_that_nobody_answers_at_once() {
     let file = world.folder.path().join("app.log");
     std::fs::write(&file, "a line\n").unwrap();
     let mut send = Session::start((80, 24), &[], &["send", file.to_str().unwrap(), "--node", NOWHERE]);
-    send.wait_for("not stored within 3 s");
+    send.wait_for("not stored after 3 s");
     send.interrupt();
     let (status, text) = send.end();
     assert_eq!(status.code(), Some(1), "{text}");
-    assert!(text.contains("may be stored or not"), "{text}");
+    assert!(text.contains("may or may not have been stored"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_leaves_is_no_failure() {
+async fn a_closed_stdout_is_not_an_error() {
     let world = with_odd_records().await;
     let url = world.url(1);
     for arguments in [
@@ -255,10 +254,10 @@ async fn a_reader_that_leaves_is_no_failure() {
 }
 
 #[test]
-fn an_error_says_what_to_do() {
+fn errors_suggest_the_next_step() {
     let selector = r#"{a="b"}"#;
     let unanswered = format!(
-        "error: no node answered (--node or MILLPOND_URL says where they are): {NOWHERE}: Connection refused (os error 111)\n"
+        "error: no node responded (set the node URLs with --node or MILLPOND_URL): {NOWHERE}: Connection refused (os error 111)\n"
     );
     for arguments in [
         &["status"][..],
@@ -276,10 +275,10 @@ fn an_error_says_what_to_do() {
     assert_eq!(said(&["query", selector, "--fail-empty"]), (2, unanswered));
     for wrong in ["not a url", "ftp://127.0.0.1:3100", "http://127.0.0.1:3100/path"] {
         let (code, text) = said(&["status", "--node", wrong]);
-        assert!(code == 2 && text.contains("write for example http://127.0.0.1:3100"), "{code}: {text}");
+        assert!(code == 2 && text.contains("use for example http://127.0.0.1:3100"), "{code}: {text}");
     }
     let (code, text) = said(&["query", selector, "--from", "1h", "--to", "2h"]);
-    assert!(code == 2 && text.contains("before it begins"), "{code}: {text}");
+    assert!(code == 2 && text.contains("before it starts"), "{code}: {text}");
     assert_eq!(said(&["query", selector, "--limit", "0"]).0, 2);
     let (code, text) = said(&["fmt", "{a=\"日本\"} |= "]);
     let mark = format!("  {{a=\"日本\"}} |= \n{:16}^\n", "");
@@ -292,7 +291,7 @@ fn an_error_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mistake_in_a_query_is_shown_at_its_place() {
+async fn a_query_syntax_error_is_marked_at_its_position() {
     let world = World::start(1, "").await;
     let url = world.url(1);
     let wrong = r#"{a="b"} |= "#;

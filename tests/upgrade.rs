@@ -1,8 +1,7 @@
-//! A cluster that is upgraded node by node under load, to a build that understands one version more of everything: the
-//! two work together, also the way back. A build with nothing in common is kept out, and both are named.
+//! Upgrades a cluster node by node under load to a build that supports one more protocol and disk version. The two builds must
+//! interoperate, including after a rollback. An incompatible build must be rejected with an error that names both builds.
 //!
-//! The later build is the example `millpond-next`, which `cargo test` builds; by itself, `cargo build -p millpond --example
-//! millpond-next` does.
+//! The later build is the example `millpond-next`. `cargo test` builds it, and so does `cargo build -p millpond --example millpond-next`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use millpond::cluster::Build;
 use millpond::id::Level;
 use millpond_api::status::StatusReport;
 
-/// How long a request may take while nodes are stopped in an orderly way, one after the other.
+/// The longest that a request may take during a graceful rolling restart.
 const UNNOTICED: Duration = Duration::from_secs(5);
 
 fn next() -> PathBuf {
@@ -22,7 +21,7 @@ fn next() -> PathBuf {
 }
 
 impl World {
-    /// Stops a node as an operator does and starts it with another executable, behind this wrapper.
+    /// Stops a node gracefully, and starts it with another executable under the `wrapper` command.
     async fn exchange(&mut self, id: u64, executable: &Path, wrapper: &[&str]) {
         let node = self.cluster.node(id);
         let status = node.terminate(SOON).await.unwrap();
@@ -39,15 +38,15 @@ impl World {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_upgraded_node_by_node_and_a_build_with_nothing_in_common_is_kept_out() {
+async fn a_cluster_is_upgraded_node_by_node_and_an_incompatible_build_is_rejected() {
     let (next, now) = (next(), Build::default().version);
     let mut world = World::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;
 
-    // A version is skipped.
+    // Try to skip a version.
     world.exchange(3, &next, &["env", "DROPS_OLD=1"]).await;
-    let said = wait_until("both builds are named", SOON, || async {
+    let said = wait_until("`node list` names both builds", SOON, || async {
         let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
         let line = list.lines().find(|line| line.starts_with("node 3: ")).map(str::to_owned);
         line.filter(|line| line.contains(&format!("+after-next with protocol {}", Level::NEWEST.0 + 1))).ok_or(list)
@@ -61,7 +60,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_a_build_with_nothing_in_common_i
     world.start_node(3).await;
     producers.all_progress(SOON).await;
 
-    // One after the other, and the first one back and forth again.
+    // Upgrade one node at a time, and roll the first one back once.
     let there = [(3, &next), (3, &PathBuf::from(MILLPOND)), (3, &next), (2, &next), (1, &next)];
     for (id, executable) in there {
         producers.worst();
@@ -69,11 +68,11 @@ async fn a_cluster_is_upgraded_node_by_node_and_a_build_with_nothing_in_common_i
         world.start_node(id).await;
         producers.all_progress(SOON).await;
         let (version, worst) = (world.version(id).await, producers.worst());
-        println!("node {id} runs {version}; the worst request meanwhile: {worst:?}");
+        println!("node {id} runs {version}; worst request during the restart: {worst:?}");
         assert_eq!(version.ends_with("+next"), *executable == next, "{version}");
         assert!(worst.took <= UNNOTICED, "{worst:?}");
     }
-    // Now the version that was skipped has something in common with the others.
+    // The build that was rejected earlier is compatible with the upgraded nodes.
     world.exchange(1, &next, &["env", "DROPS_OLD=1"]).await;
     world.start_node(1).await;
     producers.all_progress(SOON).await;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Upgrades three nodes from OLD_BINARY to this build, one by one under load, and one of them back in between.
+# Upgrades three nodes from OLD_BINARY to this build, one at a time under load, and rolls one of them back along the way.
 set -eu
 if [ $# -ne 1 ] || [ ! -x "$1" ]; then
     echo "usage: tests/upgrade.sh OLD_BINARY" >&2

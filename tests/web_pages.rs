@@ -1,5 +1,4 @@
-//! What web pages may do that somebody visits beside a running node, and under which names the node answers: over raw
-//! sockets, with the headers that browsers send.
+//! CORS, CSRF and DNS rebinding protection, tested over raw sockets with the headers that browsers send.
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ const PUSH: &str = "POST /loki/api/v1/push";
 const RECORDS: &str = "POST /api/v1/records";
 const CRASH: &str = "POST /api/v1/tree/placer/crash";
 
-/// What the node answered, in small letters: header names have no case.
+/// A raw response, in lower case because header names are case-insensitive.
 struct Heard(String);
 
 impl Heard {
@@ -39,7 +38,7 @@ impl Heard {
     }
 }
 
-/// Sends one request with these headers, and no others but those of its length.
+/// Sends one request with only these headers and `content-length`.
 async fn ask(world: &World, line: &str, headers: &[&str], body: &str) -> Heard {
     let mut socket = TcpStream::connect(world.url(1).replace("http://", "")).await.unwrap();
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
@@ -51,11 +50,11 @@ async fn ask(world: &World, line: &str, headers: &[&str], body: &str) -> Heard {
             assert_ne!(socket.read_buf(&mut answer).await.unwrap(), 0, "{line}: {}", String::from_utf8_lossy(&answer));
         }
     };
-    timeout(Duration::from_secs(20), whole).await.unwrap_or_else(|_| panic!("{line}: no answer"));
+    timeout(Duration::from_secs(20), whole).await.unwrap_or_else(|_| panic!("{line}: no response"));
     Heard(String::from_utf8_lossy(&answer).to_lowercase())
 }
 
-/// Whether an answer is there with as much of a body as it announces.
+/// Returns whether a response includes its whole body, according to `content-length`.
 fn ended(answer: &[u8]) -> bool {
     let text = String::from_utf8_lossy(answer).to_lowercase();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
@@ -76,7 +75,7 @@ fn push(app: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_of_another_site_changes_nothing_and_opens_no_tail() {
+async fn a_cross_origin_page_cannot_change_state_or_open_a_tail() {
     let world = World::start(1, "fault_injection = true\n").await;
     let (host, kept) = (host(&world), world.folder.path().join("kept"));
     let backup = format!(r#"{{"url":"file://{}"}}"#, kept.display());
@@ -95,24 +94,24 @@ async fn a_page_of_another_site_changes_nothing_and_opens_no_tail() {
         let tail = ask(&world, TAIL, &[&[host.as_str(), origin], &HANDSHAKE[..]].concat(), "").await;
         assert_eq!(tail.status(), 403, "{origin}: {}", tail.0);
         let read = ask(&world, "GET /api/v1/tree", &[&host, origin], "").await;
-        assert!(read.status() == 200 && !read.says("access-control-"), "it is answered, not shown: {}", read.0);
+        assert!(read.status() == 200 && !read.says("access-control-"), "the response must not have CORS headers: {}", read.0);
         let asked = ["access-control-request-method: POST", "access-control-request-headers: content-type"];
         let first =
             ask(&world, "OPTIONS /loki/api/v1/push", &[&[host.as_str(), origin], &asked[..]].concat(), "").await;
         assert!(!first.says("access-control-"), "{origin}: {}", first.0);
     }
     assert_eq!(world.query(1, r#"{service_name="page"}"#).await, Vec::<String>::new());
-    assert!(!kept.exists(), "nothing was backed up");
+    assert!(!kept.exists(), "no backup may be created");
     assert!(world.get(1, "/metrics").await.text().contains("millpond_actor_restarts_total{actor=\"placer\"} 0"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_and_the_node_s_own_pages_do_what_they_could() {
+async fn same_origin_pages_and_non_browser_clients_are_allowed() {
     let world = World::start(1, "fault_injection = true\n").await;
     let host = host(&world);
     let own = world.url(1).replace("http://", "origin: http://");
     let kept = |name: &str| format!(r#"{{"url":"file://{}/{name}"}}"#, world.folder.path().display());
-    // Behind a proxy that speaks TLS the page has another scheme, and neither it nor the request names a port.
+    // Behind a TLS proxy the origin has a different scheme, and neither `Origin` nor `Host` has a port.
     for (host, origin) in [(host.as_str(), own.as_str()), ("host: localhost", "origin: https://localhost")] {
         let said = [host, origin, JSON];
         assert_eq!(ask(&world, PUSH, &said, &push("own")).await.status(), 204);
@@ -122,7 +121,7 @@ async fn programs_and_the_node_s_own_pages_do_what_they_could() {
         assert!(untyped.status() == 415 && untyped.says("application/json"), "{}", untyped.0);
         assert_eq!(ask(&world, CRASH, &said[..2], "").await.status(), 415);
     }
-    // What `curl` and scripts send who choose no type.
+    // The content types that `curl` and scripts send, including their defaults.
     for kind in [JSON, FORM, "x-no: type"] {
         assert_eq!(ask(&world, RECORDS, &[&host, kind], &record("program")).await.status(), 200, "{kind}");
         let crashed = ask(&world, CRASH, &[&host, kind], "").await.status();
@@ -136,7 +135,7 @@ async fn programs_and_the_node_s_own_pages_do_what_they_could() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_that_is_let_in_sends_records_and_does_nothing_else() {
+async fn an_allowed_origin_can_only_send_records() {
     let world = World::start(1, "allowed_origins = [\"https://shop.example\"]\nfault_injection = true\n").await;
     let host = host(&world);
     let page = [host.as_str(), "origin: https://shop.example"];
@@ -166,11 +165,11 @@ async fn a_page_that_is_let_in_sends_records_and_does_nothing_else() {
     assert_eq!(ask(&world, CRASH, &[&page[..], &[JSON]].concat(), "").await.status(), 403);
     assert_eq!(ask(&world, TAIL, &[&page[..], &HANDSHAKE[..]].concat(), "").await.status(), 403);
     let read = ask(&world, "GET /loki/api/v1/labels", &page, "").await;
-    assert!(!read.says("access-control-"), "it may send, not read: {}", read.0);
+    assert!(!read.says("access-control-"), "the origin may write but not read: {}", read.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_answers_under_its_own_names_alone() {
+async fn a_node_serves_only_its_own_host_names() {
     let world = World::start(1, "hosts = [\"logs.example.com\"]\n").await;
     let labels = "GET /loki/api/v1/labels";
     for host in
@@ -178,7 +177,7 @@ async fn a_node_answers_under_its_own_names_alone() {
     {
         assert_eq!(ask(&world, labels, &[&format!("host: {host}")], "").await.status(), 200, "{host}");
     }
-    assert_eq!(ask(&world, "GET /ready", &[], "").await.status(), 200, "a health check may name no host");
+    assert_eq!(ask(&world, "GET /ready", &[], "").await.status(), 200, "a health check may omit the Host header");
     for host in
         ["rebound.example:3100", "example.com", "logs.example.com.evil.example", "x", "127.0.0.1.evil.example", "a b"]
     {

@@ -1,5 +1,5 @@
-//! Nodes that come with another data folder than the cluster knows, or from elsewhere: none of them votes or is served,
-//! each says why and what to do, and one that lost its folder comes back whole.
+//! Nodes with the wrong data directory, or from another cluster. They must not vote or be served, and must report the cause and the fix. A
+//! node that lost its directory recovers all data once it is replaced.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,15 +12,15 @@ use millpond::id::ReplicaId;
 use millpond_api::replicas::ReplicaStatus;
 use tokio::time::{Instant, sleep};
 
-/// The exit code of a node whose data folder is not the one that the cluster knows.
+/// The exit code for a data directory other than the one that the cluster has on record.
 const OTHER_FOLDER: i32 = 76;
-/// Heads are sealed while the test runs, so that what comes back must copy segments.
+/// Seals heads during the test, so that the replaced node must fetch segments.
 const SEAL_EARLY: &str = "[limits]\nhead_age_max = \"2s\"\n";
 
 impl World {
-    /// Waits until a node says that it waits for something, in such words.
+    /// Waits until a node is in `phase`, and its reason for waiting contains all of `words`.
     async fn waits(&self, id: u64, phase: &str, words: &[&str]) {
-        wait_until("the node says what it waits for", SOON, || async {
+        wait_until("the node reports why it is waiting", SOON, || async {
             let who = self.who(id).await?;
             let why = who.waits.clone().unwrap_or_default();
             let said = who.phase == phase && words.iter().all(|word| why.contains(word));
@@ -29,22 +29,22 @@ impl World {
         .await;
     }
 
-    /// The replicas that a node runs.
+    /// Returns the IDs of the replicas that a node runs.
     async fn replica_ids(&self, id: u64) -> BTreeSet<ReplicaId> {
         let standings: Vec<ReplicaStatus> =
             serde_json::from_slice(&self.get(id, "/api/v1/replicas").await.body).unwrap();
         standings.into_iter().filter_map(|standing| standing.replica).collect()
     }
 
-    /// The file of a node's configuration with some of its words changed.
+    /// Replaces text in a configuration file.
     fn change(&self, file: &str, from: &str, to: &str) {
         let path = self.folder.path().join(file);
         let text = fs::read_to_string(&path).unwrap();
-        assert!(text.contains(from), "{file} has {from}: {text}");
+        assert!(text.contains(from), "{file} must contain {from}: {text}");
         fs::write(path, text.replace(from, to)).unwrap();
     }
 
-    /// Gives a node a cluster file of its own, which it may change.
+    /// Gives a node a private copy of the cluster file, and returns its name.
     fn split_off(&self, id: u64) -> String {
         let (own, folder) = (format!("cluster-{id}.toml"), self.folder.path());
         fs::copy(folder.join("cluster.toml"), folder.join(&own)).unwrap();
@@ -58,7 +58,7 @@ fn aside(data: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_does_not_vote_says_why_and_comes_back_whole_when_it_is_replaced() {
+async fn a_wiped_node_does_not_vote_and_recovers_all_data_when_replaced() {
     let mut world = World::prepare_shards(3, 8, SEAL_EARLY, "");
     world.start_all().await;
     let producers = Producers::start(&world.cluster, Load::light());
@@ -70,18 +70,18 @@ async fn a_wiped_node_does_not_vote_says_why_and_comes_back_whole_when_it_is_rep
     fs::rename(&node.data, aside(&node.data)).unwrap();
     node.start().unwrap();
     let command = format!("millpond node replace {wiped} --to ");
-    wait_until("the wiped node answers", SOON, || world.who(3)).await;
-    world.waits(3, "outside", &["store", &command]).await;
+    wait_until("the wiped node responds", SOON, || world.who(3)).await;
+    world.waits(3, "outside", &["has data directory", &command]).await;
     let ready = world.get(3, "/ready").await;
     assert_eq!(ready.status, StatusCode::SERVICE_UNAVAILABLE, "{}", ready.text());
-    assert!(world.cluster.node(3).log_tail().contains(&command), "its log says what to do");
+    assert!(world.cluster.node(3).log_tail().contains(&command), "the log must show the command to run");
 
-    // Had it voted, one of the others alone would make a majority with it.
+    // If the wiped node voted, it would form a majority with node 1.
     world.cluster.node(2).kill().unwrap();
     let acknowledged = producers.acknowledged();
     sleep(Duration::from_secs(3)).await;
     let after = producers.acknowledged();
-    // Requests that were on their way to a majority when node 2 died may still have been answered.
+    // Requests that were in flight when node 2 died may still be acknowledged.
     assert!(acknowledged.iter().zip(&after).all(|(before, after)| after - before <= 10), "{acknowledged:?} {after:?}");
     world.start_node(2).await;
     producers.all_progress(SOON).await;
@@ -90,10 +90,10 @@ async fn a_wiped_node_does_not_vote_says_why_and_comes_back_whole_when_it_is_rep
     world.all_homed(1, 3, &[1, 2, 3].into()).await;
     world.start_node(3).await;
     let now = world.replica_ids(3).await;
-    assert!(before.is_disjoint(&now), "a replica id is never used twice: {before:?} {now:?}");
+    assert!(before.is_disjoint(&now), "a replica ID must never be reused: {before:?} {now:?}");
     producers.all_progress(SOON).await;
 
-    // The old folder turns up again.
+    // Restart the node with its old data directory.
     let node = world.cluster.node(3);
     let (data, old) = (node.data.clone(), aside(&node.data));
     node.kill().unwrap();
@@ -102,7 +102,7 @@ async fn a_wiped_node_does_not_vote_says_why_and_comes_back_whole_when_it_is_rep
     node.start().unwrap();
     let status = node.exit(SOON).await.unwrap();
     assert_eq!(status.code(), Some(OTHER_FOLDER), "{}", node.log_tail());
-    assert!(node.log_tail().contains("it was replaced by store"), "{}", node.log_tail());
+    assert!(node.log_tail().contains("it was replaced by data directory"), "{}", node.log_tail());
     fs::remove_dir_all(&data).unwrap();
     fs::rename(data.with_extension("new"), &data).unwrap();
     world.start_node(3).await;
@@ -112,12 +112,12 @@ async fn a_wiped_node_does_not_vote_says_why_and_comes_back_whole_when_it_is_rep
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_of_a_node_and_a_node_with_other_settings_are_kept_out_by_name() {
+async fn a_duplicate_node_id_and_mismatched_settings_are_rejected_with_the_reason() {
     let mut world = World::start(3, "").await;
     let producers = Producers::start(&world.cluster, Load::light());
     producers.all_progress(SOON).await;
 
-    // Another machine that was given the id of node 3, while node 3 lives.
+    // Start another host with the ID of node 3 while node 3 is running.
     let twin = world.newcomer();
     let (own, config) = (format!("cluster-{twin}.toml"), format!("node-{twin}.toml"));
     let text = fs::read_to_string(world.folder.path().join(&own)).unwrap();
@@ -126,14 +126,14 @@ async fn a_second_process_of_a_node_and_a_node_with_other_settings_are_kept_out_
     world.change(&own, &format!("id = {twin}\nname = \"node-{twin}\""), "id = 3\nname = \"node-3\"");
     world.change(&config, &format!("\nid = {twin}\n"), "\nid = 3\n");
     world.cluster.node(twin).start().unwrap();
-    wait_until("the twin answers", SOON, || world.who(twin)).await;
+    wait_until("the duplicate responds", SOON, || world.who(twin)).await;
     let refused = world.run_in_vain(&["node", "add", &world.url(twin), "--to", &world.url(1)]).await;
     println!("{refused}");
     assert!(refused.contains("node 3"), "{refused}");
     let until = Instant::now() + Duration::from_secs(3);
     while Instant::now() < until {
         let real = world.member(1, 3).await.unwrap();
-        assert_eq!(real.link, "connected", "the twin costs node 3 its links: {real:?}");
+        assert_eq!(real.link, "connected", "the duplicate disconnected node 3: {real:?}");
         sleep(Duration::from_millis(50)).await;
     }
     producers.all_progress(SOON).await;
@@ -141,7 +141,7 @@ async fn a_second_process_of_a_node_and_a_node_with_other_settings_are_kept_out_
     assert!(who.cluster.is_none() && who.waits.is_some(), "{who:?}");
     world.cluster.node(twin).kill().unwrap();
 
-    // A member that comes back with another setting.
+    // Restart a member with a different cluster setting.
     let own = world.split_off(3);
     let settings = [
         ("routing", "shards = 16\n", "shards = 16\nrouting = \"random\"\n"),
@@ -152,7 +152,7 @@ async fn a_second_process_of_a_node_and_a_node_with_other_settings_are_kept_out_
         world.cluster.node(3).kill().unwrap();
         world.change(&own, ours, theirs);
         world.cluster.node(3).start().unwrap();
-        wait_until("the cluster says which key differs", SOON, || async {
+        wait_until("`node list` names the setting that differs", SOON, || async {
             let list = world.run(&["node", "list", "--node", &world.url(1)]).await;
             let said = list.lines().find(|line| line.starts_with("node 3: ") && line.contains(key));
             said.map(|line| println!("{key}: {line}")).ok_or(list)
@@ -168,7 +168,7 @@ async fn a_second_process_of_a_node_and_a_node_with_other_settings_are_kept_out_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_another_cluster_is_refused_with_both_identities() {
+async fn a_node_of_another_cluster_is_rejected_with_both_cluster_ids() {
     let mut world = World::start(3, "").await;
     let other = world.newcomer();
     let (path, url) = (world.folder.path().join(format!("cluster-{other}.toml")), world.url(other));
@@ -180,7 +180,7 @@ async fn a_node_of_another_cluster_is_refused_with_both_identities() {
     world.cluster.node(other).kill().unwrap();
     fs::write(&path, joining).unwrap();
     world.cluster.node(other).start().unwrap();
-    wait_until("the other cluster's node answers", SOON, || world.who(other)).await;
+    wait_until("the other cluster's node responds", SOON, || world.who(other)).await;
     let (ours, theirs) =
         (world.who(1).await.unwrap().cluster.unwrap(), world.who(other).await.unwrap().cluster.unwrap());
     let refused = world.run_in_vain(&["node", "add", &url, "--to", &world.url(1)]).await;
@@ -188,12 +188,12 @@ async fn a_node_of_another_cluster_is_refused_with_both_identities() {
     let known: Vec<u64> = world.members(1).await.unwrap().nodes.iter().map(|member| member.node.0).collect();
     assert_eq!(known, [1, 2, 3]);
 
-    // With an empty folder it is welcome.
+    // With an empty data directory, the node can join.
     let node = world.cluster.node(other);
     node.kill().unwrap();
     fs::remove_dir_all(&node.data).unwrap();
     node.start().unwrap();
-    wait_until("it waits to be let in", SOON, || async {
+    wait_until("the node waits to be added", SOON, || async {
         let who = world.who(other).await?;
         if who.cluster.is_none() && who.waits.is_some() { Ok(()) } else { Err(format!("{who:?}")) }
     })

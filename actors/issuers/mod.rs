@@ -346,7 +346,7 @@ mod tests {
             identify(&issuers, &signed(key, id, &claims)).unwrap_err().to_string()
         };
         assert!(refused(&other, "one", ("sub", json!("ann"))).contains("InvalidSignature"));
-        assert!(refused(&ours, "two", ("sub", json!("ann"))).contains("the key is not known"));
+        assert!(refused(&ours, "two", ("sub", json!("ann"))).contains("its signing key is not a known key"));
         assert!(refused(&ours, "one", ("aud", json!("other"))).contains("its audience"));
         assert!(refused(&ours, "one", ("iss", json!("https://evil.example"))).contains("not in the cluster file"));
         assert!(refused(&ours, "one", ("exp", json!(NOW - 3_600))).contains("expired"));

@@ -285,7 +285,7 @@ async fn errors_are_returned_as_text_and_every_status_is_counted() {
     let waiting: Vec<_> = (0..limits::QUERIES_QUEUED_MAX).map(|_| turns.client().unwrap()).collect();
     let (status, text) = heard(&world.gate, labels).await;
     assert_eq!(status, 429);
-    assert!(text.starts_with("too many queries: 16 run and 64 wait on this node"), "{text}");
+    assert!(text.starts_with("too many queries: 16 running and 64 queued on this node"), "{text}");
     drop((all, waiting));
     let metrics = world.site.metrics.encode().unwrap();
     for status in ["200", "429", "499", "503", "504"] {

@@ -448,7 +448,7 @@ fn wrong_cluster_name_or_cookie_is_rejected_with_a_reason() {
             assert!(began.elapsed() < WAIT, "no connection error was reported");
         }
     };
-    assert!(why("other", "cluster with a different name").contains("cluster of another name"));
+    assert!(why("other", "cookie").contains("cluster with a different name"));
     assert!(why("test", "other").contains("cookie"));
 }
 

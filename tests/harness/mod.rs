@@ -1,9 +1,9 @@
-//! What the black-box tests share: clusters of the real binary, producers that remember what was acknowledged, and the
-//! judgement that every acknowledged record is on every replica exactly once and in order.
+//! The harness of the black-box tests: clusters of the real binary, producers that track acknowledgements, and a check that every
+//! acknowledged record is on every replica exactly once and in order.
 //!
-//! It talks to nodes only as their users do: HTTP, signals and the command line.
+//! It uses only the interfaces that users have: HTTP, signals and the command line.
 
-#![allow(dead_code, reason = "every test takes what it needs of the harness")]
+#![allow(dead_code, reason = "each test binary uses only part of the harness")]
 
 mod slots;
 
@@ -30,22 +30,21 @@ use tokio::time::{Instant, sleep};
 
 /// The binary under test.
 pub const MILLPOND: &str = env!("CARGO_BIN_EXE_millpond");
-/// A generous deadline for what should take a second or two: the machine may be busy.
+/// A generous timeout for steps that should take a second or two, because the host may be busy.
 pub const SOON: Duration = Duration::from_secs(60);
-/// One attempt of a producer; shorter than a frozen node keeps it waiting.
+/// The timeout of one producer attempt. It is shorter than the time for which tests freeze a node.
 const ATTEMPT: Duration = Duration::from_secs(3);
-/// Time for the grace period and the copies of all shards, on a busy machine.
+/// The timeout for the grace period plus the transfers of all shards, on a busy host.
 pub const REHOMED_WITHIN: Duration = Duration::from_secs(120);
-/// How long a producer tries one request.
+/// How long a producer retries one request.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A cluster in a temporary folder.
+/// A cluster of real processes in a temporary directory.
 pub struct World {
-    /// The nodes.
     pub cluster: LocalCluster,
-    /// A client of the test itself.
+    /// The client for the test's own requests.
     pub client: Client,
-    /// Where everything is; removed at the end.
+    /// Holds all files of the cluster, and is deleted on drop.
     pub folder: TempDir,
 }
 
@@ -54,12 +53,12 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the package is in actors/cli")
 }
 
-/// Nanoseconds since the Unix epoch.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub fn now() -> i64 {
     i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap()
 }
 
-/// Asks again until `condition` holds, and panics with what it saw last when `within` is over.
+/// Polls `condition` until it returns `Ok`. Panics with the last error after `within`.
 pub async fn wait_until<F: Future<Output = Result<T, String>>, T>(
     what: &str,
     within: Duration,
@@ -69,31 +68,31 @@ pub async fn wait_until<F: Future<Output = Result<T, String>>, T>(
     loop {
         match condition().await {
             Ok(value) => return value,
-            Err(seen) => assert!(Instant::now() < deadline, "{what}: not within {within:?}; last seen: {seen}"),
+            Err(seen) => assert!(Instant::now() < deadline, "timed out after {within:?} waiting until {what}; last seen: {seen}"),
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 impl World {
-    /// Writes the configuration of a cluster; nothing runs yet.
+    /// Writes the configuration of a cluster without starting it.
     pub fn prepare(nodes: u64, settings: &str) -> Self {
         Self::prepare_with(nodes, settings, "")
     }
 
-    /// The same, with further lines of the cluster's file.
+    /// Like [`Self::prepare`], but with extra lines for the cluster file.
     pub fn prepare_with(nodes: u64, settings: &str, cluster_settings: &str) -> Self {
         Self::prepare_shards(nodes, 16, settings, cluster_settings)
     }
 
-    /// The same, with another number of shards.
+    /// Like [`Self::prepare_with`], but with a given number of shards.
     pub fn prepare_shards(nodes: u64, shards: u32, settings: &str, cluster_settings: &str) -> Self {
         let (settings, cluster_settings) = (settings.to_owned(), cluster_settings.to_owned());
         let plan = Plan { nodes, shards, settings, cluster_settings, ..Plan::three(MILLPOND.into(), "".into()) };
         Self::of(plan)
     }
 
-    /// So many nodes that speak TLS alone and ask everybody who he is; the test itself is an admin. Nothing runs yet.
+    /// Prepares a cluster that requires TLS and authentication, without starting it. The test's client is an admin.
     pub fn secure(nodes: u64) -> Self {
         Self::of(Plan { nodes, secure: true, ..Plan::three(MILLPOND.into(), "".into()) })
     }
@@ -106,67 +105,64 @@ impl World {
         Self { cluster, client, folder }
     }
 
-    /// Writes the configuration of one more node, which knows all others; it does not run yet, and belongs to no cluster.
+    /// Writes the configuration of an extra node that lists all the others, and returns its ID. The node is neither started nor added to
+    /// the cluster.
     pub fn newcomer(&mut self) -> u64 {
         self.cluster.add_node().unwrap()
     }
 
-    /// One node with so many shards; nothing runs yet.
+    /// Prepares a single node without starting it.
     pub fn prepare_single(shards: u32) -> Self {
         Self::prepare_shards(1, shards, "", "")
     }
 
-    /// A cluster that serves.
+    /// Starts a cluster, and waits until it is ready.
     pub async fn start(nodes: u64, settings: &str) -> Self {
         let mut world = Self::prepare(nodes, settings);
         world.start_all().await;
         world
     }
 
-    /// Starts the nodes that do not run, and waits until all serve.
+    /// Starts the nodes that are not running, and waits until all are ready.
     pub async fn start_all(&mut self) {
         self.cluster.start_all(&self.client, SOON).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Starts one node and waits until it serves.
+    /// Starts one node, and waits until it is ready.
     pub async fn start_node(&mut self, id: u64) {
         let node = self.cluster.node(id);
         node.start().unwrap();
         wait_ready(node, &self.client, SOON).await.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// The address of a node.
     pub fn url(&self, id: u64) -> String {
         self.cluster.nodes.iter().find(|node| node.id == id).expect("a node of this cluster").url.clone()
     }
 
-    /// The running nodes' addresses.
+    /// Returns the URLs of the running nodes.
     pub fn running(&self) -> Vec<String> {
         self.cluster.nodes.iter().filter(|node| node.is_running()).map(|node| node.url.clone()).collect()
     }
 
-    /// GET.
     pub async fn get(&self, id: u64, path: &str) -> Answer {
         self.client.get(&format!("{}{path}", self.url(id))).await.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// POST with a content type.
     pub async fn post(&self, id: u64, path: &str, content_type: &str, body: impl Into<Bytes>) -> Answer {
         self.post_with(id, path, &[("content-type", content_type)], body).await
     }
 
-    /// POST with headers.
     pub async fn post_with(&self, id: u64, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Answer {
         let url = format!("{}{path}", self.url(id));
         self.client.request(Method::POST, &url, headers, body.into()).await.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Runs one command of the binary to its end.
+    /// Runs the binary until it exits.
     pub async fn command(&self, arguments: &[&str]) -> Output {
         tokio::process::Command::new(MILLPOND).args(arguments).output().await.unwrap()
     }
 
-    /// Runs one command of the binary, which must succeed; what it prints.
+    /// Runs a command that must succeed, and returns its stdout.
     pub async fn run(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).await;
         let (told, said) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -174,7 +170,7 @@ impl World {
         told.into_owned()
     }
 
-    /// Runs one command of the binary, which must fail; what it says.
+    /// Runs a command that must exit with code 1, and returns its stderr.
     pub async fn run_in_vain(&self, arguments: &[&str]) -> String {
         let output = self.command(arguments).await;
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -182,21 +178,21 @@ impl World {
         said
     }
 
-    /// Who a node says that it is.
+    /// Returns a node's report about itself.
     pub async fn who(&self, id: u64) -> Result<NodeReport, String> {
         self.look(id, "/api/v1/node").await
     }
 
-    /// The cluster as a node sees it.
+    /// Returns a node's view of the cluster.
     pub async fn members(&self, id: u64) -> Result<ClusterReport, String> {
         self.look(id, "/api/v1/nodes").await
     }
 
-    /// One node as another sees it.
+    /// Returns node `id` as seen by node `ask`.
     pub async fn member(&self, ask: u64, id: u64) -> Result<MemberReport, String> {
         let cluster = self.members(ask).await?;
         let found = cluster.nodes.into_iter().find(|member| member.node.0 == id);
-        found.ok_or_else(|| format!("node {ask} knows no node {id}"))
+        found.ok_or_else(|| format!("node {ask} does not list node {id}"))
     }
 
     async fn look<T: serde::de::DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
@@ -205,9 +201,9 @@ impl World {
         serde_json::from_slice(&answer.body).map_err(|error| format!("{url}: {error}: {}", answer.text()))
     }
 
-    /// Waits until every shard has so many replicas, all of them on these nodes, and nothing is on its way.
+    /// Waits until every shard has `copies` replicas, all on the nodes in `on`, and no move is in progress.
     pub async fn all_homed(&self, ask: u64, copies: usize, on: &BTreeSet<u64>) {
-        wait_until("every shard has its copies where they belong", REHOMED_WITHIN, || async {
+        wait_until("every shard has its replicas on the expected nodes", REHOMED_WITHIN, || async {
             let shards = observe::shards(&self.client, &self.url(ask)).await.map_err(|error| error.to_string())?;
             let homes = |view: &ShardView| view.replicas.iter().map(|replica| replica.node).collect();
             let wrong: Vec<(u32, BTreeSet<u64>)> = shards
@@ -222,7 +218,7 @@ impl World {
         .await;
     }
 
-    /// The shards, as a running node sees them, once every one has a leader that runs.
+    /// Waits until every shard has a running leader, and returns the shards as a running node sees them.
     pub async fn led_shards(&self) -> Vec<ShardView> {
         let url = self.running().remove(0);
         let running: BTreeSet<u64> = self.cluster.nodes.iter().filter(|n| n.is_running()).map(|n| n.id).collect();
@@ -235,7 +231,7 @@ impl World {
         .await
     }
 
-    /// The supervision tree of a node, flat.
+    /// Returns a node's supervision tree as a flat list.
     pub async fn actors(&self, id: u64) -> Vec<ActorReport> {
         let answer = self.get(id, "/api/v1/tree").await;
         let tree: TreeReport = serde_json::from_slice(&answer.body).unwrap();
@@ -248,7 +244,7 @@ impl World {
         flat
     }
 
-    /// Records of one page of a shard as text lines, or what the node answers instead.
+    /// Returns the lines of a shard, read through node `id`.
     pub async fn shard_lines(&self, id: u64, shard: u32, source: Source) -> Result<Vec<String>, ObserveError> {
         let mut lines = Vec::new();
         observe::read_shard(&self.client, &self.url(id), shard, 0, source, |record| {
@@ -258,15 +254,15 @@ impl World {
         Ok(lines)
     }
 
-    /// What a shard's leader has, asked again until it answers: a leader may just be elected.
+    /// Returns the lines that a shard's leader has. Retries, because an election may be in progress.
     pub async fn leader_lines(&self, id: u64, shard: u32) -> Vec<String> {
         let read = || async { self.shard_lines(id, shard, Source::Leader).await.map_err(|error| error.to_string()) };
-        wait_until("the leader answers", SOON, read).await
+        wait_until("the leader responds", SOON, read).await
     }
 }
 
-/// Letters of which each says six bits. None is a digit, so that no word is an id: nodes that are not optimized would spend most of
-/// their time on the filters of ids.
+/// Returns random text with six bits of entropy per character. It has no digits, so no word looks like an ID: debug builds would otherwise
+/// spend most of their time on the ID filters.
 fn noise(draw: &mut Generator, bytes: usize) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz.,:;-_+/()[]";
     (0..bytes.div_ceil(8))
@@ -275,7 +271,6 @@ fn noise(draw: &mut Generator, bytes: usize) -> String {
         .collect()
 }
 
-/// One line of a producer.
 fn line_of(producer: usize, number: u64, padding: &str) -> String {
     format!("producer={producer} seq={number} {padding}")
 }
@@ -286,26 +281,26 @@ fn parse_line(line: &str) -> Option<(usize, u64)> {
     Some((producer, words.next()?.strip_prefix("seq=")?.parse().ok()?))
 }
 
-/// How hard producers press.
+/// The workload that producers generate.
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
-    /// Producers, each with a stream of its own.
+    /// The number of producers. Each writes its own stream.
     pub producers: usize,
-    /// Records of one request.
+    /// Records per request.
     pub records: u64,
-    /// Bytes of one line, about.
+    /// The approximate length of a line.
     pub line_bytes: usize,
-    /// Pause between an answer and the next request.
+    /// The pause between a response and the next request.
     pub pause: Duration,
-    /// Requests of one producer begin this far apart, so that two runs carry the same load whatever the machine
-    /// could do; late ones are caught up. Zero: as soon as the pause is over.
+    /// The interval between the starts of a producer's requests, which makes the load independent of the host's speed. Missed ticks are
+    /// caught up. If zero, `pause` is used instead.
     pub every: Duration,
-    /// Whether lines are of drawn letters, so that they do not compress to nothing.
+    /// Whether lines are random, so that they do not compress well.
     pub noise: bool,
 }
 
 impl Load {
-    /// Enough to keep every shard at work, little enough to be read back often.
+    /// Enough load to keep every shard busy, but little enough to read back often.
     pub fn light() -> Self {
         Self {
             producers: 16,
@@ -317,40 +312,38 @@ impl Load {
         }
     }
 
-    /// A few requests of every producer each second, the same in every run: little enough for a busy machine beside
-    /// copies, and to be read back soon.
+    /// A fixed rate of a few requests per producer and second. A busy host can sustain it during transfers, and it is quick to read back.
     pub fn even() -> Self {
         let every = Duration::from_millis(250);
         Self { producers: 16, records: 8, line_bytes: 400, pause: Duration::ZERO, every, noise: true }
     }
 
-    /// As much as can be stored, in lines that stay large.
+    /// A heavy load of large lines that do not compress well.
     pub fn bulk() -> Self {
         Self { producers: 16, records: 64, line_bytes: 4_000, noise: true, ..Self::even() }
     }
 
-    /// About 4 MB/s of lines, the same in every run.
+    /// A fixed rate of about 4 MB/s.
     pub fn steady() -> Self {
         let every = Duration::from_millis(500);
         Self { producers: 16, records: 128, line_bytes: 1_000, pause: Duration::ZERO, every, noise: false }
     }
 }
 
-/// Reads, over and over, what the command line shows of moves.
+/// Repeatedly runs CLI commands, and collects their output about replica moves.
 pub struct Watch {
     stop: Arc<AtomicBool>,
     task: JoinHandle<BTreeSet<String>>,
 }
 
 impl Watch {
-    /// Begins to look at these nodes.
     pub fn start(nodes: Vec<String>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let task = tokio::spawn(watch(nodes, Arc::clone(&stop)));
         Self { stop, task }
     }
 
-    /// Every line about a move or a copy that was shown, after the command that showed it.
+    /// Stops watching. Returns every line about a move or a transfer, prefixed with the command that printed it.
     pub async fn stop(self) -> BTreeSet<String> {
         self.stop.store(true, Ordering::SeqCst);
         self.task.await.unwrap()
@@ -378,49 +371,49 @@ async fn watch(nodes: Vec<String>, stop: Arc<AtomicBool>) -> BTreeSet<String> {
 struct Progress {
     acknowledged: AtomicU64,
     sent: AtomicU64,
-    /// Of the requests since it was last looked at.
+    /// The most attempts that a request needed since the last call of [`Producers::worst`].
     attempts: AtomicU64,
-    /// The same, in milliseconds from the first attempt to the acknowledgement.
+    /// The highest latency in the same period, in milliseconds from first attempt to acknowledgement.
     slowest: AtomicU64,
 }
 
-/// What the unluckiest requests of some time went through.
+/// The worst attempt count and latency among the requests of a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Worst {
-    /// How often one was sent.
     pub attempts: u64,
-    /// From the first attempt of one to its acknowledgement.
+    /// The time from first attempt to acknowledgement.
     pub took: Duration,
 }
 
 impl Produced {
-    /// What must be found of them in a copy that was begun when so much was acknowledged, and may be found.
+    /// Returns the bounds for a backup that started at these acknowledged counts. It must contain those records, and may contain any that
+    /// were sent.
     pub fn by_then(&self, acknowledged: Vec<u64>) -> Self {
         Self { acknowledged, sent: self.sent.clone() }
     }
 }
 
-/// Producers at work. Each sends one request after the other, and the same request again until it is acknowledged.
+/// Running producers. Each sends one request at a time, and retries it until it is acknowledged.
 pub struct Producers {
     progress: Vec<Arc<Progress>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<(), String>>>,
 }
 
-/// What producers were told: records acknowledged and records sent, by producer.
+/// The numbers of acknowledged and sent records, per producer.
 pub struct Produced {
     acknowledged: Vec<u64>,
     sent: Vec<u64>,
 }
 
 impl Producers {
-    /// Starts them on all nodes of a cluster.
+    /// Starts producers that write to all nodes of a cluster.
     pub fn start(cluster: &LocalCluster, load: Load) -> Self {
         let nothing = Produced { acknowledged: vec![0; load.producers], sent: vec![0; load.producers] };
         Self::resume(cluster, load, Client::with(ATTEMPT, cluster.credentials().unwrap()), &nothing)
     }
 
-    /// Starts them with this client, each after the last record that it had acknowledged before.
+    /// Starts producers that use `client` and continue after the records acknowledged in `before`.
     pub fn resume(cluster: &LocalCluster, load: Load, client: Client, before: &Produced) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let from =
@@ -434,12 +427,12 @@ impl Producers {
         Self { progress, stop, tasks }
     }
 
-    /// Records acknowledged so far, by producer.
+    /// Returns the number of acknowledged records per producer.
     pub fn acknowledged(&self) -> Vec<u64> {
         self.progress.iter().map(|progress| progress.acknowledged.load(Ordering::SeqCst)).collect()
     }
 
-    /// The worst of all requests that were acknowledged since this was last asked.
+    /// Returns the worst of the requests acknowledged since the previous call.
     pub fn worst(&self) -> Worst {
         let most = |of: fn(&Progress) -> &AtomicU64| {
             self.progress.iter().map(|progress| of(progress).swap(0, Ordering::SeqCst)).max().unwrap_or(0)
@@ -448,24 +441,24 @@ impl Producers {
         Worst { attempts: most(|progress| &progress.attempts), took }
     }
 
-    /// Waits until every producer had a request acknowledged that it began after this call.
+    /// Waits until every producer gets an acknowledgement for a request that it started after this call.
     pub async fn all_progress(&self, within: Duration) {
-        // The request on its way when this is called may have been stored before: it takes two.
+        // Wait for two acknowledgements, because the request in flight may have been stored before this call.
         for _ in 0..2 {
             let before = self.acknowledged();
-            wait_until("every producer is acknowledged", within, || async {
+            wait_until("every producer gets an acknowledgement", within, || async {
                 if let Some(ended) = self.tasks.iter().position(JoinHandle::is_finished) {
-                    return Err(format!("producer {ended} ended"));
+                    return Err(format!("producer {ended} has stopped"));
                 }
                 let now = self.acknowledged();
                 let behind: Vec<usize> = (0..now.len()).filter(|at| now[*at] <= before[*at]).collect();
-                if behind.is_empty() { Ok(()) } else { Err(format!("no acknowledgement of producers {behind:?}")) }
+                if behind.is_empty() { Ok(()) } else { Err(format!("no acknowledgement for producers {behind:?}")) }
             })
             .await;
         }
     }
 
-    /// Ends them after the request each is at.
+    /// Stops the producers after their current requests.
     pub async fn stop(self) -> Produced {
         self.stop.store(true, Ordering::SeqCst);
         for task in self.tasks {
@@ -513,7 +506,7 @@ async fn produce(
     Ok(())
 }
 
-/// What one replica of a shard holds, read by offset.
+/// A summary of one replica's records, read in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Copy {
     next: u64,
@@ -525,7 +518,7 @@ impl Copy {
     async fn read_on(&mut self, client: &Client, url: &str, shard: u32, source: Source) -> Result<(), ObserveError> {
         let from = self.next;
         observe::read_shard(client, url, shard, from, source, |record| {
-            assert_eq!(record.offset, self.next, "shard {shard} at {url}: offsets are contiguous");
+            assert_eq!(record.offset, self.next, "shard {shard} at {url}: offsets must be contiguous");
             self.next += 1;
             let mut hasher = DefaultHasher::new();
             (self.digest, record.timestamp, &record.line, &record.labels, &record.metadata).hash(&mut hasher);
@@ -540,8 +533,7 @@ impl Copy {
 }
 
 impl World {
-    /// Finds every acknowledged record exactly once and in its producer's order, on every replica, and every replica equal
-    /// to the others.
+    /// Checks that every acknowledged record is stored exactly once and in its producer's order, and that all replicas are equal.
     pub async fn verify(&self, produced: &Produced) {
         self.agreed().await;
         let mut numbers: BTreeMap<usize, Vec<u64>> = BTreeMap::new();
@@ -552,7 +544,7 @@ impl World {
             leader.read_on(&self.client, &url, shard, Source::Leader).await.unwrap();
             for node in self.cluster.nodes.iter().filter(|node| node.is_running() && homes.contains(&node.id)) {
                 let copy = self.caught_up(node, shard, leader.next).await;
-                assert!(copy == leader, "shard {shard} on node {} differs from its leader's", node.id);
+                assert!(copy == leader, "shard {shard} on node {} differs from the leader", node.id);
             }
             for (producer, mut of_shard) in leader.numbers {
                 numbers.entry(producer).or_default().append(&mut of_shard);
@@ -563,7 +555,7 @@ impl World {
             let out_of_place = (0..).zip(&found).find(|(at, number)| at != *number);
             assert_eq!(
                 out_of_place, None,
-                "producer {producer}: the first record that is doubled, lost or out of order"
+                "producer {producer}: a record is duplicated, lost or out of order"
             );
             let found = found.len() as u64;
             assert!(
@@ -571,12 +563,12 @@ impl World {
                 "producer {producer}: {found} found, {acknowledged} acknowledged, {sent} sent"
             );
         }
-        assert!(produced.acknowledged.iter().all(|count| *count > 0), "every producer was acknowledged");
+        assert!(produced.acknowledged.iter().all(|count| *count > 0), "every producer must have an acknowledged record");
     }
 
-    /// Waits until all running nodes say the same of where replicas are: one that was stopped for a while knows it late.
+    /// Waits until all running nodes agree on the replica placement. A node that was stopped learns it late.
     async fn agreed(&self) {
-        wait_until("all nodes know where the replicas are", SOON, || async {
+        wait_until("all nodes agree on the replica placement", SOON, || async {
             let mut seen: BTreeSet<Vec<(u32, BTreeSet<u64>)>> = BTreeSet::new();
             for url in self.running() {
                 let shards = observe::shards(&self.client, &url).await.map_err(|error| error.to_string())?;
@@ -588,20 +580,20 @@ impl World {
         .await;
     }
 
-    /// What a node itself holds of a shard, once it holds as much as the leader did.
+    /// Reads a node's local replica until it reaches the leader's offset `next`.
     async fn caught_up(&self, node: &LocalNode, shard: u32, next: u64) -> Copy {
         let mut copy = Copy::default();
         let deadline = Instant::now() + SOON;
         while copy.next < next {
             let read = copy.read_on(&self.client, &node.url, shard, Source::Local).await;
             let seen = copy.next;
-            assert!(Instant::now() < deadline, "node {} holds shard {shard} up to {seen} of {next}: {read:?}", node.id);
+            assert!(Instant::now() < deadline, "node {} has shard {shard} only up to offset {seen} of {next}: {read:?}", node.id);
             sleep(Duration::from_millis(20)).await;
         }
         copy
     }
 
-    /// Pushes lines of one stream through a node, again while it asks for that, until they are stored; returns the shard.
+    /// Pushes lines to one stream through a node, and retries until they are stored. Returns the shards that stored them.
     pub async fn store(&self, id: u64, labels: &str, lines: &[String]) -> Vec<u32> {
         let mut stream = StreamBody::new(labels);
         lines.iter().for_each(|line| stream.push(now(), line, []));
@@ -609,7 +601,7 @@ impl World {
         pusher.push(&encode([&stream])).await.unwrap_or_else(|error| panic!("{error}")).shards
     }
 
-    /// The lines that a LogQL query finds in the last hour, oldest first.
+    /// Returns the lines that a LogQL query finds in the last hour, oldest first.
     pub async fn query(&self, id: u64, query: &str) -> Vec<String> {
         let output = self
             .command(&["query", query, "--node", &self.url(id), "--raw", "--direction", "forward", "--limit", "5000"])
@@ -619,7 +611,7 @@ impl World {
     }
 }
 
-/// The files below a folder whose path ends with `end`, sorted.
+/// Returns the sorted paths of all files under a directory that end with `end`.
 pub fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -637,7 +629,7 @@ pub fn files(folder: &Path, end: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The value of a counter of a node; 0 where it has none yet.
+/// Returns the value of a node's counter, or 0 if the node does not export it yet.
 pub async fn metric(world: &World, node: u64, name: &str) -> u64 {
     let text = world.get(node, "/metrics").await.text();
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());

@@ -1,7 +1,7 @@
-//! A node of a later build: the same program under the next version number, which understands one version more of
-//! everything. `tests/upgrade.rs` upgrades clusters to it and from it; nothing else is made of it.
+//! Simulates a later build: the same program with a different version string, and support for one more protocol and disk version. Only
+//! `tests/upgrade.rs` uses it.
 //!
-//! With `DROPS_OLD` in its environment it is the build after that, which has dropped what the first one spoke.
+//! If `DROPS_OLD` is set, it simulates the build after that, which supports only the new versions.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ fn build() -> Build {
     Build { version: format!("{}+{name}", old.version), protocol: later(old.protocol), disk: later(old.disk) }
 }
 
-/// `serve --config FILE --die-with-parent`, as clusters on one machine start their nodes.
+/// Accepts only `serve --config FILE --die-with-parent`, the arguments with which local clusters start their nodes.
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -40,6 +40,6 @@ async fn main() -> anyhow::Result<ExitCode> {
     };
     match outcome {
         Outcome::Stopped => Ok(ExitCode::SUCCESS),
-        Outcome::Failed(reason) => anyhow::bail!("the node stops: {reason}"),
+        Outcome::Failed(reason) => anyhow::bail!("the node failed: {reason}"),
     }
 }

@@ -1,4 +1,4 @@
-//! The commands of `docs/SECURITY.md`, and a shell that runs them as they are written. Only the ports differ.
+//! Extracts the commands from `docs/SECURITY.md`, and runs them as written except for the ports.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -11,10 +11,10 @@ use crate::harness::MILLPOND;
 
 const PAGE: &str = include_str!("../../docs/SECURITY.md");
 
-/// A fenced block of the page.
+/// A fenced code block of the page.
 pub struct Block {
     pub heading: &'static str,
-    /// Empty for commands.
+    /// Empty for shell commands.
     pub language: &'static str,
     pub text: String,
 }
@@ -35,12 +35,12 @@ pub fn blocks() -> VecDeque<Block> {
 /// An operator's terminal. Dropping it kills the nodes that it started.
 pub struct Shell {
     directory: PathBuf,
-    /// The blocks that have not been run, in the order of the page.
+    /// The blocks that have not been run yet, in page order.
     pub left: VecDeque<Block>,
-    /// The ports of the page, and the free ones that stand for them.
+    /// Maps the ports on the page to the free ports that replace them.
     ports: BTreeMap<u16, u16>,
     variables: BTreeMap<String, String>,
-    /// By the name of their file.
+    /// The running nodes, by configuration file name.
     nodes: BTreeMap<String, Child>,
 }
 
@@ -50,7 +50,7 @@ impl Shell {
         let variables = BTreeMap::from([
             ("PATH".to_owned(), path),
             ("XDG_STATE_HOME".to_owned(), directory.display().to_string()),
-            // Until the page sets it, no command may reach a node that happens to run on the default port.
+            // Until the page sets this variable, keep commands away from any node that happens to run on the default port.
             ("MILLPOND_URL".to_owned(), format!("http://127.0.0.1:{}", ports[&3101])),
         ]);
         Self { directory: directory.to_owned(), left, ports, variables, nodes: BTreeMap::new() }
@@ -68,7 +68,7 @@ impl Shell {
         fs::read_to_string(self.file(name)).unwrap()
     }
 
-    /// A text with the free ports in place of those of the page.
+    /// Replaces the page's ports in `text` with the free ports.
     pub fn with_ports(&self, text: &str) -> String {
         let mut parts = text.split("127.0.0.1:");
         let first = parts.next().unwrap().to_owned();
@@ -78,14 +78,14 @@ impl Shell {
         })
     }
 
-    /// Takes the next block, which must stand under this heading.
+    /// Takes the next block, which must be under this heading.
     pub fn take(&mut self, heading: &str) -> String {
         let block = self.left.pop_front().unwrap();
         assert_eq!(block.heading, heading, "this block is not tested:\n{}", block.text);
         block.text
     }
 
-    /// Runs the next block, and returns what it prints.
+    /// Runs the next block, and returns its stdout.
     pub async fn next(&mut self, heading: &str) -> String {
         let text = self.take(heading);
         self.run(&text).await
@@ -113,10 +113,10 @@ impl Shell {
         printed
     }
 
-    /// Runs one command. Returns its output, or its errors if it fails.
+    /// Runs one command. Returns its stdout, or its stderr if it fails.
     pub async fn attempt(&self, command: &str) -> Result<String, String> {
         let is_local = |rest: &str| rest.starts_with("127.0.0.1:") || rest.starts_with("$PWD/");
-        assert!(command.split("://").skip(1).all(is_local), "it would reach outside the test: {command}");
+        assert!(command.split("://").skip(1).all(is_local), "the command would reach outside the test: {command}");
         let output = self.command("bash").args(["-e", "-o", "pipefail", "-c", command]).output().await.unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
@@ -131,9 +131,9 @@ impl Shell {
     fn serve(&mut self, file: &str) {
         let log = File::options().create(true).append(true).open(self.file(file).with_extension("log")).unwrap();
         let mut command = self.command(MILLPOND);
-        // A node has a terminal of its own, without the variables of the CLI.
+        // A node runs in its own terminal, without the CLI's environment variables.
         command.env_clear().args(["serve", "--config", file, "--die-with-parent"]).stdout(Stdio::null()).stderr(log);
-        assert!(self.nodes.insert(file.to_owned(), command.spawn().unwrap()).is_none(), "{file} runs already");
+        assert!(self.nodes.insert(file.to_owned(), command.spawn().unwrap()).is_none(), "{file} is already running");
     }
 
     pub async fn stop(&mut self, node: u16) {

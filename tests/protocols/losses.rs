@@ -1,4 +1,4 @@
-//! Senders that lost records or stalled for good: equal batches, large chunks, cut lines and excess streams.
+//! Cases in which senders could lose records or stall forever: identical batches, large chunks, truncated lines and too many streams.
 
 use std::io::Write as _;
 
@@ -30,7 +30,7 @@ fn samples<'s>(services: &[&'s str], text: &'s str) -> Vec<Sample<'s>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn send_keeps_equal_lines_cut_json_and_many_labels() {
+async fn send_keeps_identical_lines_truncated_json_and_many_labels() {
     let (mut world, _) = listening(1, "", &[]);
     world.start_all().await;
     let storm =
@@ -57,7 +57,7 @@ async fn send_keeps_equal_lines_cut_json_and_many_labels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_equal_body_is_a_retry_and_is_counted_unless_that_rule_is_turned_off() {
+async fn an_identical_body_is_counted_as_a_retry_unless_dedup_is_off() {
     let (mut world, ports) = listening(1, "", &[]);
     world.cluster.set_settings(&format!("{}dedup = false\n", ports.listener(Http))).unwrap();
     world.start_all().await;
@@ -86,7 +86,7 @@ async fn an_equal_body_is_a_retry_and_is_counted_unless_that_rule_is_turned_off(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fluent_chunk_larger_than_a_request_is_stored_once_although_it_broke_off() {
+async fn a_fluent_chunk_over_the_request_limit_is_stored_once_after_an_interruption() {
     let (mut world, ports) = listening(1, "", &[Forward]);
     world.start_all().await;
     let (address, text) = (ports.address(Forward, 1), "x".repeat(10_000));
@@ -99,7 +99,7 @@ async fn a_fluent_chunk_larger_than_a_request_is_stored_once_although_it_broke_o
     assert_eq!(count(&world, r#"{service_name="large"}"#).await, 2_000);
     assert_eq!(std::fs::read_dir(world.cluster.nodes[0].data.join("spool")).unwrap().count(), 0);
 
-    // The time is MessagePack's timestamp type.
+    // The timestamp uses MessagePack's timestamp extension type.
     let entry = [&b"\x92\xd6\xff"[..], &((now() / 1_000_000_000) as u32).to_be_bytes(), b"\x81\xa3log\xa1x"].concat();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&entry.repeat(20_000)).unwrap();
@@ -110,7 +110,7 @@ async fn a_fluent_chunk_larger_than_a_request_is_stored_once_although_it_broke_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_excess_stream_costs_no_other_record_and_a_fluent_retry_adds_only_what_is_missing() {
+async fn a_stream_over_the_limit_blocks_no_other_record_and_a_fluent_retry_adds_only_missing_ones() {
     let (mut world, ports) = listening(1, "", &[Forward]);
     world.start_all().await;
     let limit =
@@ -134,7 +134,7 @@ async fn an_excess_stream_costs_no_other_record_and_a_fluent_retry_adds_only_wha
     }
     assert_eq!(count(&world, r#"{index="logs"}"#).await, 2);
 
-    // The refused stream fills the first parts of the request, and the known one follows it in the same shard.
+    // The rejected stream fills the first parts of the request, and the existing stream follows in the same shard.
     let long = "x".repeat(200_000);
     let mut push = millpond_client::http::StreamBody::new(r#"{service_name="new"}"#);
     (0..4).for_each(|_| push.push(now(), &long, []));
@@ -168,7 +168,7 @@ async fn a_followed_file_waits_at_the_stream_limit_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn syslog_lines_join_their_message_and_swallow_no_other() {
+async fn syslog_continuation_lines_are_joined_without_swallowing_other_messages() {
     let (mut world, ports) = listening(1, "", &[Syslog]);
     world.start_all().await;
     let stream = "<11>shop: failed\nTraceback:\nKeyError: 17\0<14>proxy: got\n502 <html>\n99 <3> left\n<14>cron: one\n<14>cron: two\n";
@@ -179,7 +179,7 @@ async fn syslog_lines_join_their_message_and_swallow_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_elasticsearch_client_that_reloads_its_hosts_gets_addresses_that_it_can_reach() {
+async fn elasticsearch_node_discovery_returns_reachable_addresses() {
     let (mut world, _) = listening(3, "", &[]);
     world.start_all().await;
     let hosts = async |headers: &[(&str, &str)]| {

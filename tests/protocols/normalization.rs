@@ -1,4 +1,4 @@
-//! The same record gets the same time, level, service and fields, whichever way it arrives.
+//! A record gets the same timestamp, level, service and fields through every protocol.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -18,7 +18,7 @@ use crate::harness::{MILLPOND, SOON, World, now, wait_until};
 const AT: i64 = 1_797_883_200 * SECOND;
 const SECOND: i64 = 1_000_000_000;
 
-/// A record as a query shows it. `names` has its labels and its fields.
+/// A record as a query returns it. `names` holds both its labels and its fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Shown {
     time: i64,
@@ -26,7 +26,7 @@ struct Shown {
     names: BTreeMap<String, String>,
 }
 
-/// The records of all times that a query finds, oldest first.
+/// Runs a query over all time, and returns the records oldest first.
 async fn search(world: &World, query: &str) -> Vec<Shown> {
     let query: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
     let path = format!("/loki/api/v1/query_range?query={query}&start=1&end={}&limit=5000", now() + SECOND);
@@ -56,7 +56,7 @@ async fn added_by(world: &World, step: impl Future<Output = ()>) -> Vec<Shown> {
     after
 }
 
-/// Sends a file, and returns what the command says.
+/// Sends a file with `millpond send`, and returns the command's stderr.
 async fn send(world: &World, name: &str, content: &str, flags: &[&str]) -> String {
     let (file, url) = (world.folder.path().join(name), world.url(1));
     std::fs::write(&file, content).unwrap();
@@ -75,7 +75,7 @@ async fn forward(ports: &Ports, tag: &str, record: &Value) {
     exchange(&ports.address(Forward, 1), &rmp_serde::to_vec(&(tag, AT / SECOND, record)).unwrap()).await.unwrap();
 }
 
-/// Text, fields, the level that they mean, and the fields that a query shows if they are not the same.
+/// The text, the input fields, the expected level, and the expected fields if they differ from the input.
 type Event =
     (&'static str, &'static [(&'static str, &'static str)], &'static str, &'static [(&'static str, &'static str)]);
 
@@ -107,7 +107,7 @@ fn sample(at: usize) -> Sample<'static> {
     Sample { time: AT + at as i64 * 1_001_000, service: ["shop", "cart"][at / 10], text, fields: fields.to_vec() }
 }
 
-/// The events as the JSON lines of a logger.
+/// Returns the events as a logger's JSON lines.
 fn json_lines() -> String {
     let line = |Sample { time, service, text, fields }: Sample<'_>| {
         let members: String = fields.iter().map(|(name, value)| format!(",{}:{}", json!(name), json!(value))).collect();
@@ -135,11 +135,11 @@ async fn twenty_events_are_the_same_through_every_protocol_and_through_send() {
     for dialect in Dialect::all() {
         let mut samples = samples.clone();
         if *dialect == Dialect::Journald {
-            // The journal allows no dots in names.
+            // Journal field names cannot contain dots.
             let names = samples.iter_mut().flat_map(|sample| &mut sample.fields).map(|(name, _)| name);
             names.for_each(|name| *name = name.replace('.', "_").leak());
         }
-        // OTLP over gRPC has the body of OTLP over HTTP, and would be taken for its retry.
+        // OTLP has the same body over gRPC and HTTP, so the second request would be deduplicated as a retry.
         if *dialect == Dialect::OtlpGrpc {
             samples.reverse();
         }
@@ -198,7 +198,7 @@ async fn a_pod_has_the_same_names_through_every_agent() {
         };
         let ([record], name) = (&added_by(&world, step).await[..], text("agent")) else { panic!("{agent}") };
         assert_eq!((search(&world, query).await.len(), record.time), (sent, AT), "{name}: {record:?}");
-        // These two do not send the node with the record.
+        // These two agents do not send the node name.
         let has_node = !name.contains("without the kubernetes filter") && !name.contains("Datadog");
         assert_eq!(record.names.get("node_name").map(String::as_str), has_node.then_some("node-7"), "{name}");
     }
@@ -209,7 +209,7 @@ async fn a_pod_has_the_same_names_through_every_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_that_docker_split_is_one_record_and_a_tag_makes_one_stream() {
+async fn a_line_that_docker_split_is_reassembled_and_its_tag_is_normalized() {
     let (mut world, ports) = listening(1, "", &[Forward]);
     world.start_all().await;
     let parts = ["a".repeat(16 << 10), "b".repeat(16 << 10), "end".to_owned()];
@@ -235,7 +235,7 @@ async fn a_line_that_docker_split_is_one_record_and_a_tag_makes_one_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_has_its_own_zone_or_uses_the_time_of_arrival() {
+async fn a_listener_can_set_a_time_zone_or_use_the_arrival_time() {
     let (mut world, ports) = listening(1, "", &[]);
     let settings =
         [(Syslog, "timezone = 'Asia/Shanghai'"), (Http, "timezone = '-03:00'"), (Gelf, "arrival_time = true")];
@@ -265,7 +265,7 @@ async fn the_order_of_day_and_month_is_decided_once_for_a_file_or_a_pipe() {
     let (began, first_of_december) = (now(), AT - 20 * 86_400 * SECOND);
     let time_of =
         async |service: &str| search(&world, &format!("{{service_name=`{service}`}} |= `first`")).await[0].time;
-    // The date that shows the order comes several batches later.
+    // The first unambiguous date comes several batches later.
     let text = format!(
         "01/12/2026 8:00:00 PM first\n{}21/12/2026 20:00:00 last\n",
         "01/12/2026 20:00:01 between\n".repeat(60_000)
@@ -287,7 +287,7 @@ async fn the_order_of_day_and_month_is_decided_once_for_a_file_or_a_pipe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_followed_file_gives_new_lines_the_current_time_and_keeps_its_columns_across_a_restart() {
+async fn a_followed_file_gives_new_lines_the_current_time_and_keeps_csv_columns_across_a_restart() {
     let (mut world, _) = listening(1, "", &[]);
     world.start_all().await;
     let (directory, url) = (world.folder.path(), world.url(1));

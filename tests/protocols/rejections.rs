@@ -1,5 +1,5 @@
-//! Every protocol against every reason to reject a record. In each cell the record is found, or its sender gets an error. The only
-//! exceptions are documented ones, and those must show in `status`.
+//! Tests every protocol against every reason to reject a record. In each combination, the record is stored or its sender gets an error. The
+//! only exceptions are documented, and must appear in `status`.
 
 use bytes::Bytes;
 use hyper::Method;
@@ -36,16 +36,16 @@ enum Reason {
 #[derive(Debug, PartialEq)]
 enum Outcome {
     Found,
-    /// The sender was told.
+    /// The sender got an error.
     Error,
-    /// Neither, and `status` shows it.
+    /// The record was dropped without an error, and `status` reports it.
     Reported,
 }
 
 fn expected(sender: Sender, reason: Reason) -> Outcome {
     match (sender, reason) {
         (Sender::Http(Dialect::Loki) | Sender::Records, _) => Outcome::Error,
-        // A sender that resends would never get past a record which retention removes anyway.
+        // A sender that retries would be stuck forever on a record that retention would remove anyway.
         (Sender::Http(Dialect::Journald) | Sender::Port(_), Reason::TooOld) => Outcome::Reported,
         (Sender::Port(port), Reason::TooManyStreams) if port != Forward => Outcome::Reported,
         (_, Reason::TooOld | Reason::TooManyStreams) => Outcome::Error,
@@ -59,7 +59,7 @@ fn as_json(sample: &Sample<'_>) -> String {
     format!("{record}\n")
 }
 
-/// Sends one record, and returns whether its sender was told of a failure.
+/// Sends one record, and returns whether the sender got an error.
 async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>) -> bool {
     let encoded = |dialect: Dialect| dialect.encode(std::slice::from_ref(&sample));
     match sender {
@@ -69,10 +69,10 @@ async fn fails(world: &World, ports: &Ports, sender: Sender, sample: Sample<'_>)
             let answer =
                 world.client.request(Method::POST, &url, &[("content-type", media)], encoded(dialect)).await.unwrap();
             if dialect == Dialect::Journald {
-                // The uploader goes by the status alone.
+                // The journal uploader checks only the status code.
                 return !answer.status.is_success();
             }
-            // OTLP's partial success has this text, and a bulk response has the flag.
+            // An OTLP partial success contains this text, and a bulk response contains the flag.
             !answer.status.is_success()
                 || ["refused", r#""errors":true"#].iter().any(|sign| answer.text().contains(sign))
         }
@@ -102,7 +102,7 @@ async fn refused(world: &World) -> u64 {
     status["refused"].as_array().unwrap().iter().map(|refused| refused["records"].as_u64().unwrap()).sum()
 }
 
-/// The stored record of a service, if there is one from this offset on.
+/// Returns the first stored record of a service at or after offset `from`.
 async fn record_of(world: &World, service: &str, from: usize) -> Option<Value> {
     let records = world.get(1, &format!("/api/v1/shards/0/records?from={from}")).await.text();
     records
@@ -111,7 +111,7 @@ async fn record_of(world: &World, service: &str, from: usize) -> Option<Value> {
         .find(|record| record.to_string().contains(service))
 }
 
-/// Checks that a repaired record has lost nothing without saying so.
+/// Checks that a repaired record lost no data, or is marked as changed.
 fn check_repair(record: &Value, reason: Reason, cell: &str) {
     let (whole, has) = (record.to_string(), |name: &str| record["metadata"].get(name).is_some());
     let time: i64 = record["timestamp"].to_string().trim_matches('"').parse().unwrap();
@@ -122,7 +122,7 @@ fn check_repair(record: &Value, reason: Reason, cell: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_every_protocol_a_record_that_breaks_a_limit_is_found_or_its_sender_is_told() {
+async fn on_every_protocol_a_record_over_a_limit_is_stored_or_reported() {
     let ports = [Syslog, SyslogUdp, Gelf, GelfUdp, Forward];
     let http = Dialect::all().iter().filter(|dialect| dialect.route().is_some()).map(|dialect| Sender::Http(*dialect));
     let senders: Vec<Sender> = http.chain(ports.map(Sender::Port)).chain([Sender::Records, Sender::Send]).collect();
@@ -146,7 +146,7 @@ async fn on_every_protocol_a_record_that_breaks_a_limit_is_found_or_its_sender_i
         for (number, sender) in senders.iter().copied().enumerate() {
             let is_impossible = match reason {
                 Reason::LongLine | Reason::LargeField => matches!(sender, Sender::Port(port) if port.is_udp()),
-                // The journal's format has no such names.
+                // The journal format does not allow such long names.
                 Reason::LongFieldName => sender == Sender::Http(Dialect::Journald),
                 Reason::ClockAhead | Reason::ManyFields | Reason::TooOld | Reason::TooManyStreams => false,
             };
@@ -179,7 +179,7 @@ async fn on_every_protocol_a_record_that_breaks_a_limit_is_found_or_its_sender_i
             let outcome = match &record {
                 Some(record) => {
                     check_repair(record, reason, &cell);
-                    // `send` says that it cut a line.
+                    // `send` fails if it truncates a line.
                     assert_eq!(has_failed, (sender, reason) == (Sender::Send, Reason::LongLine), "{cell}");
                     stored += 1;
                     Outcome::Found
@@ -193,6 +193,6 @@ async fn on_every_protocol_a_record_that_breaks_a_limit_is_found_or_its_sender_i
     let repaired = r#"millpond_ingest_repaired_records_total{protocol="forward",reason="timestamp_too_new"}"#;
     let lost = r#"millpond_ingest_refused_records_total{protocol="syslog",reason="too_many_streams"}"#;
     assert_eq!((metric(&world, 1, repaired).await, metric(&world, 1, lost).await), (1, 2));
-    assert!(world.run(&["status", "--node", &url]).await.contains("2 records of syslog not stored"));
-    assert!(world.cluster.node(1).log_tail().contains("records are not stored"));
+    assert!(world.run(&["status", "--node", &url]).await.contains("2 records sent via syslog not stored"));
+    assert!(world.cluster.node(1).log_tail().contains("failed to store records"));
 }

@@ -44,7 +44,7 @@ const ROUTES: [(&str, Body); 19] = [
 
 type Compress = fn(&[u8]) -> Vec<u8>;
 
-/// The value of the header, and what a sender does with the body.
+/// Header values, each with the compression that a sender applies to the body.
 const ENCODINGS: [(&str, Compress); 10] = [
     ("identity", <[u8]>::to_vec),
     ("gzip", gzip),
@@ -105,7 +105,7 @@ async fn send(world: &World, path: &str, body: Body, (encoding, compress): (&str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_ingest_route_takes_every_encoding_and_a_trailing_slash() {
+async fn every_ingest_route_accepts_every_encoding_and_a_trailing_slash() {
     let (mut world, _) = listening(1, "", &[]);
     world.start_all().await;
     let mut sent = Vec::new();

@@ -1,4 +1,4 @@
-//! The label `__tenant_id__` in searches of several tenants.
+//! The `__tenant_id__` label in multi-tenant queries.
 
 use futures_util::StreamExt as _;
 use hyper::Method;
@@ -18,7 +18,7 @@ async fn push(world: &World, tenant: &str, labels: Value) {
     assert_eq!(world.post_with(1, "/loki/api/v1/push", &headers, push.to_string()).await.status, 204);
 }
 
-/// Tenants `a`, `b` and `c` have the same stream. Tenant `b` has another, which claims to be of `a`.
+/// Starts a cluster in which tenants `a`, `b` and `c` have the same stream. Tenant `b` also has a stream whose tenant label claims `a`.
 async fn started(nodes: u64, settings: &str) -> World {
     let mut world = World::prepare_shards(nodes, 3, settings, "");
     world.start_all().await;
@@ -40,7 +40,7 @@ async fn ask(world: &World, tenants: &str, route: &str, query: &str) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 
-/// The tenant label of each stream or series, sorted.
+/// Returns the sorted, concatenated tenant labels of the streams or series.
 fn tenants_of(results: &Value) -> String {
     let label = |result: &Value| {
         let labels = result.get("stream").or(result.get("metric")).unwrap_or(result);
@@ -82,7 +82,7 @@ async fn check_queries(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_search_of_several_tenants_names_them_on_every_route() {
+async fn a_multi_tenant_query_has_the_tenant_label_on_every_route() {
     check_queries(&started(3, "").await).await;
 }
 
@@ -99,7 +99,7 @@ async fn sealed_records_have_the_tenant_label_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_search_of_one_tenant_sees_the_stored_labels() {
+async fn a_single_tenant_query_sees_the_stored_labels() {
     let world = started(1, "").await;
     for tenants in ["b", "b|b"] {
         assert_eq!(tenants_of(&ask(&world, tenants, "query_range", r#"{app=~".+"}"#).await["data"]["result"]), "-a");
@@ -108,7 +108,7 @@ async fn a_search_of_one_tenant_sees_the_stored_labels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tail_of_several_tenants_selects_old_and_new_records_by_tenant() {
+async fn a_multi_tenant_tail_selects_old_and_new_records_by_tenant() {
     let world = started(1, "").await;
     let query = encoded(r#"{app="web", __tenant_id__="b"}"#);
     let url = format!("{}/loki/api/v1/tail/?{query}", world.url(1).replace("http", "ws"));

@@ -1,4 +1,4 @@
-//! The list of releases, their fixtures and their binaries, and how a test starts nodes of them.
+//! The list of releases, with helpers to load their fixtures and run their binaries.
 //!
 //! Each release has a directory here, named after its commit:
 //!
@@ -8,8 +8,9 @@
 //!
 //! The fixtures set no retention and their tokens do not expire, so they do not depend on today's date.
 //!
-//! The binaries are too large for the repository. `MILLPOND_RELEASED` names a directory that has, for each release, the published
-//! `COMMIT/millpond-x86_64.zst` or the `COMMIT/millpond` that `build.sh` builds from git history. `MILLPOND_OLD` names a single binary instead.
+//! The binaries are too large for the repository. Set `MILLPOND_RELEASED` to a directory that has, for each release, the published
+//! `COMMIT/millpond-x86_64.zst` or the `COMMIT/millpond` that `build.sh` builds from git history. Alternatively, set `MILLPOND_OLD` to a
+//! single binary.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -25,16 +26,16 @@ use serde_json::Value;
 
 use crate::harness::{MILLPOND, SOON, World};
 
-/// A released build, and what its fixtures hold.
+/// A released build and a description of its fixtures.
 #[derive(Debug)]
 pub struct Release {
-    /// Its commit, which is the name of its directory.
+    /// The commit, which is also the name of the fixture directory.
     pub commit: &'static str,
-    /// The level of a cluster that it forms.
+    /// The cluster version of a cluster that this release forms.
     pub level: Level,
-    /// A time shortly after it stored a request with the idempotency key `release-1`, in seconds since the Unix epoch.
+    /// A time shortly after the release stored a request with the idempotency key `release-1`, in seconds since the Unix epoch.
     pub stored_at: i64,
-    /// How many records of each shard its backup holds, if it has a backup.
+    /// The number of records per shard in the backup, if there is one.
     pub backed_up: Option<[u64; 2]>,
 }
 
@@ -44,7 +45,6 @@ pub const RELEASES: [Release; 2] = [
     Release { commit: "08dfb7d", level: Level::ACCESS, stored_at: 1_798_237_500, backed_up: Some([1_500, 2_500]) },
 ];
 
-/// The directory of the fixtures.
 fn fixtures() -> PathBuf {
     crate::harness::repository().join("tests/released")
 }
@@ -55,25 +55,24 @@ fn decompress(path: &Path) -> impl Read + use<> {
 }
 
 impl Release {
-    /// The release of a commit.
     pub fn of(commit: &str) -> &'static Self {
         RELEASES.iter().find(|release| release.commit == commit).expect("a commit in `RELEASES`")
     }
 
-    /// Returns the path of its binary.
+    /// Returns the path of the release's binary.
     pub fn binary(&self) -> PathBuf {
         // All binaries are written before a test runs any of them.
         static UNPACKED: OnceLock<PathBuf> = OnceLock::new();
         UNPACKED.get_or_init(unpack_binaries).join(self.commit)
     }
 
-    /// The records of its data directory, by shard and offset.
+    /// Returns the records in the release's data directory, by shard and offset.
     pub fn expected(&self) -> Vec<Value> {
         let lines = BufReader::new(decompress(&fixtures().join(self.commit).join("expected.ndjson.zst"))).lines();
         lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
     }
 
-    /// Extracts one of its archives into a directory.
+    /// Extracts one of the release's archives into a directory.
     pub fn extract(&self, archive: &str, into: &Path) {
         let mut tar = Command::new("tar").args(["xf", "-", "-C"]).arg(into).stdin(Stdio::piped()).spawn().unwrap();
         let mut archive = decompress(&fixtures().join(self.commit).join(archive));
@@ -81,8 +80,8 @@ impl Release {
         assert!(tar.wait().unwrap().success());
     }
 
-    /// Node 1 with a copy of the release's data directory and configuration, on free ports. It is not running yet:
-    /// [`World::switch_to`] starts it with any build.
+    /// Prepares node 1 with a copy of the release's data directory and configuration, on free ports. [`World::switch_to`] starts it with
+    /// any build.
     pub fn stored(&self) -> World {
         let mut world = World::prepare_single(2);
         let directory = world.folder.path().to_owned();
@@ -99,7 +98,7 @@ impl Release {
     }
 }
 
-/// Unpacks the binaries into the build directory, and returns where they are.
+/// Unpacks the binaries into the build directory, and returns their directory.
 fn unpack_binaries() -> PathBuf {
     let released = std::env::var_os("MILLPOND_RELEASED");
     let released =
@@ -123,7 +122,7 @@ fn unpack_binaries() -> PathBuf {
     directory
 }
 
-/// The binaries from which clusters are upgraded, oldest first.
+/// Returns the binaries to upgrade from, oldest first.
 pub fn old_binaries() -> Vec<PathBuf> {
     match std::env::var_os("MILLPOND_OLD") {
         Some(binary) => vec![binary.into()],
@@ -132,8 +131,8 @@ pub fn old_binaries() -> Vec<PathBuf> {
 }
 
 impl World {
-    /// Starts a new cluster of `binary`, after `adjust` has changed the default plan of three nodes. That binary also creates the
-    /// certificates of a secure plan.
+    /// Starts a new cluster that runs `binary`. `adjust` can change the default three-node configuration. For a secure cluster, `binary`
+    /// also creates the certificates.
     pub async fn start_with(binary: &Path, adjust: impl FnOnce(&mut Plan)) -> Self {
         let mut plan = Plan::three(binary.to_owned(), PathBuf::new());
         adjust(&mut plan);

@@ -1,4 +1,4 @@
-//! A request that is sent to one build and retried at another loses no record, although the two builds keep different records of it.
+//! A request that is sent to one build and retried on another loses no record, although the two builds accept different subsets of it.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use millpond_actors::testbed::dialect::{Dialect, Sample};
 use crate::harness::{World, now};
 use crate::release::{Release, this_build};
 
-/// Sends a request on each protocol that has an ordinary record and two that the release refuses.
+/// Sends one request per protocol, with one ordinary record and two that the release rejects.
 async fn send_all(world: &World, round: &str, time: i64) -> BTreeSet<String> {
     let (mut sent, large) = (BTreeSet::new(), "x".repeat(70_000));
     for dialect in [Dialect::Otlp, Dialect::Elasticsearch, Dialect::Splunk, Dialect::Datadog, Dialect::Journald] {
@@ -28,7 +28,7 @@ async fn send_all(world: &World, round: &str, time: i64) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
-async fn a_retry_across_the_upgrade_or_back_loses_no_record() {
+async fn a_retry_across_an_upgrade_or_rollback_loses_no_record() {
     let old = Release::of("08dfb7d").binary();
     let (mut world, time) = (World::start_with(&old, |plan| (plan.nodes, plan.shards) = (1, 1)).await, now());
     let push = Dialect::Loki.encode(&[Sample { time, service: "api", text: "pushed", fields: Vec::new() }]);
@@ -50,5 +50,5 @@ async fn a_retry_across_the_upgrade_or_back_loses_no_record() {
     for text in &sent {
         assert!((1..=2).contains(&copies(text)), "{text}: {}", copies(text));
     }
-    assert_eq!(copies("pushed"), 1, "both builds decode Loki's push alike");
+    assert_eq!(copies("pushed"), 1, "both builds must decode a Loki push identically");
 }

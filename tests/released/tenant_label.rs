@@ -1,4 +1,4 @@
-//! Searches of several tenants while a cluster is upgraded from a release that does not know the label `__tenant_id__`.
+//! Multi-tenant queries during an upgrade from a release that does not support the `__tenant_id__` label.
 
 use hyper::Method;
 
@@ -10,10 +10,10 @@ const LABEL: &str = "__tenant_id__";
 const ALL: &str = "query_range?query=%7Bapp%3D~%22.%2B%22%7D";
 const BY_TENANT: [&str; 2] = ["query_range?query=%7B__tenant_id__%3D%22a%22%7D", "label/__tenant_id__/values"];
 
-/// The status and the body of a search of both tenants, once every shard has a leader.
+/// Queries both tenants, and retries until every shard has a leader. Returns the status and the body.
 async fn search(world: &World, id: u64, path: &str) -> (u16, String) {
     let url = format!("{}/loki/api/v1/{path}", world.url(id));
-    wait_until("the search is answered", SOON, || async {
+    wait_until("the query gets a status other than 503", SOON, || async {
         let answer = world.client.request(Method::GET, &url, &[("x-scope-orgid", "a|b")], "".into()).await.unwrap();
         if answer.status == 503 { Err(answer.text()) } else { Ok((answer.status.as_u16(), answer.text())) }
     })
@@ -22,7 +22,7 @@ async fn search(world: &World, id: u64, path: &str) -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binaries of earlier releases; see CONTRIBUTING.md"]
-async fn the_tenant_label_is_refused_until_the_upgrade_is_finished() {
+async fn the_tenant_label_is_rejected_until_the_upgrade_is_finished() {
     let old = Release::of("08dfb7d").binary();
     let mut world = World::start_with(&old, |plan| plan.shards = 4).await;
     for tenant in ["a", "b"] {

@@ -1,10 +1,10 @@
-//! The audit log: what it records, who writes it, who reads it, and that no credential reaches it.
+//! The audit log: its content, its write and read permissions, and the redaction of credentials.
 
 use super::*;
 
 const AUDIT: &str = "query=%7Bservice_name%3D%22millpond-audit%22%7D";
 
-/// Waits until the audit log contains all of these, and returns it.
+/// Waits until the audit log contains all of `texts`, and returns it.
 pub(super) async fn audited(world: &World, texts: &[&str]) -> String {
     wait_until("the audit log has the records", SOON, async || {
         let admin = world.cluster.credentials().unwrap().tenant("audit").unwrap();
@@ -22,10 +22,10 @@ async fn changes_and_refusals_are_recorded(world: &World) {
     assert_eq!(ask(world, elsewhere.clone(), Method::POST, PUSH, &push(&[("a", "web", "x")])).await.0, 403);
     assert_eq!(ask(world, elsewhere, Method::GET, "/loki/api/v1/labels", "").await.0, 403);
     let texts = [
-        "POST /api/v1/tokens was done: the token ci is given out for write, read",
+        "POST /api/v1/tokens was done: create token ci with roles write, read",
         "GET /api/v1/nodes was refused",
-        "POST /loki/api/v1/push was refused: `ci` may not touch records of the tenant `globex`",
-        "GET /loki/api/v1/labels was refused: `ci` may not touch records of the tenant `globex`",
+        "POST /loki/api/v1/push was refused: `ci` has no access to tenant `globex`",
+        "GET /loki/api/v1/labels was refused: `ci` has no access to tenant `globex`",
     ];
     audited(world, &texts).await;
 }
@@ -101,7 +101,7 @@ async fn no_token_reaches_it_or_an_error_or_the_log(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_audit_log_is_written_by_nodes_alone_read_by_name_and_free_of_tokens() {
+async fn the_audit_log_is_written_only_by_nodes_read_only_on_request_and_free_of_tokens() {
     let mut world = World::secure(1);
     world.start_all().await;
     changes_and_refusals_are_recorded(&world).await;
@@ -111,7 +111,7 @@ async fn the_audit_log_is_written_by_nodes_alone_read_by_name_and_free_of_tokens
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_listener_names_the_audit_tenant_does_not_start() {
+async fn a_node_with_a_listener_for_the_audit_tenant_does_not_start() {
     let folder = tempfile::tempdir().unwrap();
     let listener = "listeners = [{ protocol = 'syslog-udp', address = '127.0.0.1:0', tenant = 'audit' }]";
     let file = folder.path().join("node.toml");

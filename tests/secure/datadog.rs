@@ -1,16 +1,16 @@
-//! Datadog's key in the path.
+//! Datadog API keys in the request path.
 
 use millpond_actors::tls::client_config;
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_in_the_path_is_the_token_and_is_recorded_nowhere() {
+async fn a_key_in_the_path_authenticates_and_is_never_logged() {
     let mut world = World::secure(1);
     world.start_all().await;
     let writer = token(&world, json!({"name": "writer", "roles": ["write"], "tenants": ["acme"]})).await;
     let reader = token(&world, json!({"name": "reader", "roles": ["read"]})).await;
-    // It is short and has no prefix, so nothing would recognize it as a secret.
+    // This key is short and has no prefix, so redaction would not recognize it as a secret.
     let foreign = "c0ffee11";
     let no_header =
         Credentials::new(client_config(Some(&world.folder.path().join("tls/authority.pem")), None).unwrap());

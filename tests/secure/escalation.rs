@@ -1,4 +1,4 @@
-//! A restricted admin cannot grant or change more than it holds.
+//! A restricted admin cannot grant or change anything beyond its own permissions.
 
 use super::*;
 
@@ -49,6 +49,6 @@ async fn an_admin_of_a_tenant_manages_only_that_tenant_and_only_until_it_expires
         holder(&world, json!({"name": "team", "roles": ["read", "operate"], "select": "{team=\"a\"}"})).await;
     let url = format!("file://{}", world.folder.path().join("copy").display());
     assert_eq!(post(&narrowed, "backup", json!({ "url": url })).await.0, 403);
-    // An admin that revokes its own token is told that it worked.
+    // An admin that revokes its own token gets a success response.
     assert_eq!(post(&acme, "tokens/acme/revoke", json!({})).await.0, 200);
 }

@@ -1,4 +1,4 @@
-//! Revocation ends the open uses of a token, and a node that cannot know whether a token is valid answers 503.
+//! Revoking a token ends its open requests and streams. A node that cannot tell whether a token is valid returns 503.
 
 use futures_util::StreamExt as _;
 use millpond_client::http::Answer;
@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::*;
 
-/// Nodes that authenticate clients without TLS, so that a test can write requests by hand. The test is an admin of node 1.
+/// Starts nodes that authenticate clients without TLS, so that a test can write raw requests. The test's client is an admin of node 1.
 async fn without_tls(nodes: u64) -> World {
     let mut world = World::prepare_shards(nodes, 1, "authentication = true\n", "");
     world.start_all().await;
@@ -30,15 +30,15 @@ async fn send(world: &World, node: u64, token: &str, path: &str) -> Answer {
 }
 
 async fn until_status(world: &World, node: u64, token: &str, status: u16) {
-    wait_until(&format!("node {node} answers {status}"), SOON, async || {
+    wait_until(&format!("node {node} returns {status}"), SOON, async || {
         let response = send(world, node, token, PUSH).await;
-        assert_ne!(response.status, 401, "a valid token is never called unknown");
+        assert_ne!(response.status, 401, "a valid token must never be reported as unknown");
         if response.status == status { Ok(()) } else { Err(response.text()) }
     })
     .await;
 }
 
-/// A request to node 1 whose body has begun and does not end.
+/// Starts a chunked request to node 1, and leaves its body unfinished.
 async fn begin(world: &World, token: &str, path: &str, content_type: &str, start: &str) -> TcpStream {
     let mut stream = TcpStream::connect(world.url(1).trim_start_matches("http://")).await.unwrap();
     let head = format!("POST {path} HTTP/1.1\r\nauthorization: Bearer {token}\r\ncontent-type: {content_type}\r\n");
@@ -82,13 +82,13 @@ async fn revocation_ends_uploads_slow_bodies_tails_and_live_updates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_or_has_no_cluster_state_tells_senders_to_retry() {
+async fn a_node_without_a_quorum_or_cluster_state_returns_a_retryable_error() {
     let mut world = without_tls(3).await;
     let token = create(&world, "shipper").await;
     until_status(&world, 3, &token, 204).await;
     assert_eq!(send(&world, 3, "mpt_wrong", PUSH).await.status, 401);
 
-    // `whoami` needs no majority, so only the lease can end it.
+    // `whoami` needs no quorum, so only the expiry of the lease can make it fail.
     let holder = Client::with(ATTEMPT, Credentials::default().token(&token).unwrap());
     for id in [1, 2] {
         world.cluster.node(id).kill().unwrap();

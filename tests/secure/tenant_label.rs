@@ -1,9 +1,9 @@
-//! The label `__tenant_id__` and the selectors of tokens.
+//! The `__tenant_id__` label combined with token selectors.
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_selector_hides_the_same_streams_in_a_search_of_several_tenants() {
+async fn a_token_selector_hides_the_same_streams_in_a_multi_tenant_query() {
     let mut world = World::secure(1);
     world.start_all().await;
     for tenant in ["acme", "globex"] {
@@ -18,7 +18,7 @@ async fn a_token_selector_hides_the_same_streams_in_a_search_of_several_tenants(
     let by_label = json!({"name": "t", "roles": ["read"], "select": r#"{team="a", __tenant_id__!="globex"}"#});
     let admin = world.cluster.credentials().unwrap();
     let (status, said) = ask(&world, admin, Method::POST, "/api/v1/tokens", &by_label.to_string()).await;
-    assert!(status == 400 && said.contains("name the token's tenants"), "{said}");
+    assert!(status == 400 && said.contains("set the token's tenants"), "{said}");
     for (name, select) in [("team", r#"{team="a"}"#), ("other", r#"{team=~".+", team!="b"}"#)] {
         let grant = json!({"name": name, "roles": ["read"], "tenants": ["acme", "globex"], "select": select});
         let reader = holder(&world, grant).await;

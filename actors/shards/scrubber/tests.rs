@@ -194,7 +194,7 @@ async fn a_repair_is_retried_until_a_peer_has_an_intact_file() {
         assert!(node.disk.flip_bit(&path_of(meta), 900, 3));
     }
     until(&target, FAILED, 1).await;
-    assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("is not what was announced"));
+    assert!(detail(&target, "shard-2/scrubber", "repair").unwrap().contains("does not match its manifest"));
     assert!(source.disk.flip_bit(&path_of(&theirs[0]), 900, 3));
     until(&target, REPAIRED, 1).await;
     assert_eq!(metric(&target, "scrub_damaged_total"), 1, "the same damage is counted once");

@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(again.status, StatusCode::CONFLICT, "{}", again.text());
         let unknown = ask(&node, Method::POST, "/api/v1/tree/shard-1/replicate/crash").await;
         assert_eq!(unknown.status, StatusCode::NOT_FOUND);
-        assert_eq!(unknown.text(), "no actor is called `shard-1/replicate`; did you mean shard-1/replica?");
+        assert_eq!(unknown.text(), "no actor is named `shard-1/replicate`; did you mean shard-1/replica?");
         assert_eq!(ask(&node, Method::POST, "/api/v1/tree/shard-1/replica").await.status, StatusCode::NOT_FOUND);
         assert_eq!(node.tree.report().actors.len(), 1);
     }
