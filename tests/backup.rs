@@ -512,9 +512,7 @@ async fn a_secured_cluster_is_restored_with_its_limits_and_with_its_tokens_only_
     as_admin(&new, &["token", "revoke", "reader"]).await;
     as_admin(&new, &restore(&["--tokens"])).await;
     assert!(!secured(&new, &reader, &query).await.0, "a repeated restore must not undo a revocation");
-    for words in
-        [": started", "set limits for acme", ": stored all ", "restored tokens: reader", "/api/v1/restore"]
-    {
+    for words in [": started", "set limits for acme", ": stored all ", "restored tokens: reader", "/api/v1/restore"] {
         audited(&new, words).await;
     }
 

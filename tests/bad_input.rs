@@ -27,7 +27,11 @@ async fn raw(world: &World, bytes: &[u8], within: Duration) -> String {
     let _ = socket.write_all(bytes).await;
     let mut answer = Vec::new();
     let read = timeout(within, socket.read_to_end(&mut answer)).await;
-    assert!(read.is_ok(), "the connection was not closed within {within:?}; got {:?}", String::from_utf8_lossy(&answer));
+    assert!(
+        read.is_ok(),
+        "the connection was not closed within {within:?}; got {:?}",
+        String::from_utf8_lossy(&answer)
+    );
     String::from_utf8_lossy(&answer).into_owned()
 }
 

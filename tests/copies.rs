@@ -101,7 +101,10 @@ impl World {
                 assert!(copying.bytes < copying.total, "the transfer must still be in progress: {copying:?}");
                 return (to, copying);
             }
-            assert!(Instant::now() < deadline && !detail.contains("fetched the snapshot"), "shard {shard} on node {to}: {detail}");
+            assert!(
+                Instant::now() < deadline && !detail.contains("fetched the snapshot"),
+                "shard {shard} on node {to}: {detail}"
+            );
         }
     }
 

@@ -331,5 +331,9 @@ async fn a_damaged_snapshot_does_not_cause_segments_to_be_deleted() {
         if told.contains("snapshot") && told.contains("corrupt") { Ok(()) } else { Err(told) }
     })
     .await;
-    assert_eq!(files(&data.join("shards"), ".blocks"), segments, "segments must be kept while the snapshot can be repaired");
+    assert_eq!(
+        files(&data.join("shards"), ".blocks"),
+        segments,
+        "segments must be kept while the snapshot can be repaired"
+    );
 }

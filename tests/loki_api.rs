@@ -387,7 +387,9 @@ async fn a_tail_over_the_limit_gets_429_until_another_is_closed() {
     for _ in 0..10 {
         open.push(connect_async(url.as_str()).await.unwrap().0);
     }
-    let Err(SocketError::Http(refused)) = connect_async(url.as_str()).await else { panic!("a tail over the limit must be rejected") };
+    let Err(SocketError::Http(refused)) = connect_async(url.as_str()).await else {
+        panic!("a tail over the limit must be rejected")
+    };
     assert_eq!(refused.status().as_u16(), 429);
     assert!(refused.headers().contains_key("retry-after"));
     let text = String::from_utf8_lossy(refused.body().as_deref().unwrap_or_default()).into_owned();

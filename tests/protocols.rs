@@ -271,7 +271,10 @@ async fn without_a_quorum_syslog_gets_backpressure_and_fluent_acknowledgements_a
         written += bytes.unwrap();
         assert!(written < 48 << 20, "the node keeps reading data that it cannot store");
     }
-    assert!(fluent.try_read(&mut [0]).is_err(), "the chunk must not be acknowledged, and the connection must stay open");
+    assert!(
+        fluent.try_read(&mut [0]).is_err(),
+        "the chunk must not be acknowledged, and the connection must stay open"
+    );
     world.start_all().await;
     assert_eq!(fluent.read_u8().await.unwrap(), 0x81);
     syslog.write_all(&line.as_bytes()[written % line.len()..]).await.unwrap();

@@ -256,7 +256,11 @@ async fn a_query_over_leaderless_shards_fails_quickly_and_names_a_shard() {
         println!("{took:?}: {}", answer.text());
         assert!(matches!(answer.status.as_u16(), 503 | 504), "{}: {}", answer.status, answer.text());
         assert!(named_shard(&answer).is_some_and(|shard| shard < limits::SHARDS), "{}", answer.text());
-        assert!(took < Duration::from_secs(10), "the query must fail well within its deadline of {:?}: {took:?}", limits::QUERY_DEADLINE);
+        assert!(
+            took < Duration::from_secs(10),
+            "the query must fail well within its deadline of {:?}: {took:?}",
+            limits::QUERY_DEADLINE
+        );
     }
     let path = format!("{}&partial=true", range(r#"{app="x"}"#));
     let partial = client.get(&format!("{}{path}", world.url(3))).await.unwrap();
@@ -369,7 +373,11 @@ async fn results_are_printed_as_lines_a_table_a_chart_or_json() {
     // With a negative offset, the windows of several points include the records that were just stored.
     let ahead = r#"sum by (level) (count_over_time({service_name="x"}[1h] offset -1h))"#;
     let table = query(&[ahead, "--step", "15m"]).await;
-    assert_eq!(head(&table), ["time", r#"{level="error"}"#, r#"{level="info"}"#], "series with several points must get one column each");
+    assert_eq!(
+        head(&table),
+        ["time", r#"{level="error"}"#, r#"{level="info"}"#],
+        "series with several points must get one column each"
+    );
     assert!(table.lines().last().unwrap().ends_with(" 2"), "{table}");
     let lines = query(&[numbers, "--step", "30m", "--output", "lines"]).await;
     assert!(lines.lines().last().unwrap().ends_with(r#"{level="info"} 2"#), "{lines}");

@@ -75,7 +75,10 @@ async fn expired_segments_are_deleted_on_every_node_and_their_offsets_return_410
             assert_eq!(answer.status.as_u16(), 410, "{}", answer.text());
             assert!(answer.text().contains("offset 499 of shard-"), "{}", answer.text());
             assert!(answer.text().contains("removed by retention"), "{}", answer.text());
-            assert!(world.get(id, &path).await.status.is_success(), "a read without an offset must start at the first remaining record");
+            assert!(
+                world.get(id, &path).await.status.is_success(),
+                "a read without an offset must start at the first remaining record"
+            );
         }
     }
     let text = world.get(1, "/metrics").await.text();

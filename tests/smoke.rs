@@ -70,7 +70,8 @@ async fn check_golden_files(directory: &str) {
         let nothing = Vec::new();
         let trouble = differs(&found, wanted["records"].as_array().unwrap_or(&nothing), began);
         let trouble = trouble.or_else(|| (sent.status.success() == is_refused).then(|| sent.status.to_string()));
-        let trouble = trouble.or_else(|| (is_refused && !said.contains(name)).then(|| "the error does not name the file".to_owned()));
+        let trouble = trouble
+            .or_else(|| (is_refused && !said.contains(name)).then(|| "the error does not name the file".to_owned()));
         if let Some(trouble) = trouble {
             wrong += &format!("{name}: {trouble}\n{said}\n");
         }

@@ -38,5 +38,10 @@ async fn a_frozen_node_catches_up_without_blocking_writes_or_growing_its_peers_m
     let without = run(None).await;
     let with = run(Some(2)).await;
     let growth = with.saturating_sub(without);
-    assert!(growth <= GROWTH_MAX, "{} MiB more than the {} MiB used without a frozen node", growth >> 20, without >> 20);
+    assert!(
+        growth <= GROWTH_MAX,
+        "{} MiB more than the {} MiB used without a frozen node",
+        growth >> 20,
+        without >> 20
+    );
 }

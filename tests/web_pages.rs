@@ -94,7 +94,11 @@ async fn a_cross_origin_page_cannot_change_state_or_open_a_tail() {
         let tail = ask(&world, TAIL, &[&[host.as_str(), origin], &HANDSHAKE[..]].concat(), "").await;
         assert_eq!(tail.status(), 403, "{origin}: {}", tail.0);
         let read = ask(&world, "GET /api/v1/tree", &[&host, origin], "").await;
-        assert!(read.status() == 200 && !read.says("access-control-"), "the response must not have CORS headers: {}", read.0);
+        assert!(
+            read.status() == 200 && !read.says("access-control-"),
+            "the response must not have CORS headers: {}",
+            read.0
+        );
         let asked = ["access-control-request-method: POST", "access-control-request-headers: content-type"];
         let first =
             ask(&world, "OPTIONS /loki/api/v1/push", &[&[host.as_str(), origin], &asked[..]].concat(), "").await;

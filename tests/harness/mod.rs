@@ -68,7 +68,9 @@ pub async fn wait_until<F: Future<Output = Result<T, String>>, T>(
     loop {
         match condition().await {
             Ok(value) => return value,
-            Err(seen) => assert!(Instant::now() < deadline, "timed out after {within:?} waiting until {what}; last seen: {seen}"),
+            Err(seen) => {
+                assert!(Instant::now() < deadline, "timed out after {within:?} waiting until {what}; last seen: {seen}")
+            }
         }
         sleep(Duration::from_millis(50)).await;
     }
@@ -553,17 +555,17 @@ impl World {
         for (producer, (acknowledged, sent)) in produced.acknowledged.iter().zip(&produced.sent).enumerate() {
             let found = numbers.remove(&producer).unwrap_or_default();
             let out_of_place = (0..).zip(&found).find(|(at, number)| at != *number);
-            assert_eq!(
-                out_of_place, None,
-                "producer {producer}: a record is duplicated, lost or out of order"
-            );
+            assert_eq!(out_of_place, None, "producer {producer}: a record is duplicated, lost or out of order");
             let found = found.len() as u64;
             assert!(
                 (*acknowledged..=*sent).contains(&found),
                 "producer {producer}: {found} found, {acknowledged} acknowledged, {sent} sent"
             );
         }
-        assert!(produced.acknowledged.iter().all(|count| *count > 0), "every producer must have an acknowledged record");
+        assert!(
+            produced.acknowledged.iter().all(|count| *count > 0),
+            "every producer must have an acknowledged record"
+        );
     }
 
     /// Waits until all running nodes agree on the replica placement. A node that was stopped learns it late.
@@ -587,7 +589,11 @@ impl World {
         while copy.next < next {
             let read = copy.read_on(&self.client, &node.url, shard, Source::Local).await;
             let seen = copy.next;
-            assert!(Instant::now() < deadline, "node {} has shard {shard} only up to offset {seen} of {next}: {read:?}", node.id);
+            assert!(
+                Instant::now() < deadline,
+                "node {} has shard {shard} only up to offset {seen} of {next}: {read:?}",
+                node.id
+            );
             sleep(Duration::from_millis(20)).await;
         }
         copy
